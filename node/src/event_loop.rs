@@ -395,7 +395,11 @@ impl EventLoop {
             }
             Action::Evidence(evidence) => Self::log_conflicting_blocks(&evidence),
             Action::Distrusted { leader, said: header } => self.report_wrong_result(leader, header),
-            Action::Contradicted(conflict) => self.halt(conflict.save_evidence(&self.handles.store)),
+            Action::Contradicted(fork) => {
+                if let Some(reason) = fork.report(&self.handles.store) {
+                    self.halt(reason);
+                }
+            }
             Action::Diverged(conflict) => self.halt(conflict.save_evidence(&self.handles.store)),
             Action::Halt(reason) => self.halt(reason),
         }

@@ -2,7 +2,7 @@
 //!
 //! The offender is named in the log and in the node's status. The node keeps running, because a single Byzantine peer
 //! must not be able to stop it. The equivocation detector finds the candidates. A certified fork or execution
-//! divergence does halt the node, and is saved under another name.
+//! divergence can halt the node, and is saved under another name.
 //!
 //! Invariants: an `evidence-*` file is written only if anyone with the genesis file can verify it. Evidence of an
 //! invalid snapshot also needs a copy of the chain. There is at most one such file per node and kind of misbehaviour,

@@ -13,11 +13,13 @@
 
 mod certificates;
 mod clock_skew;
+mod commit_claims;
 mod event;
 mod execution;
 mod execution_quorum;
 mod follower;
 mod forwarding;
+mod future_blocks;
 mod levels;
 mod paxos;
 mod pending;
@@ -48,6 +50,7 @@ use self::clock_skew::ClockTracker;
 pub use self::event::{Action, Event, ExecutedBlock, Origin, Ticket};
 use self::execution_quorum::ExecutionQuorum;
 use self::follower::DeferredAppends;
+use self::future_blocks::FutureBranch;
 use self::levels::LogGovernance;
 use self::paxos::Download;
 use self::pending::PendingTransactions;
@@ -132,6 +135,7 @@ pub struct Replica {
     clock_sent: Tick,
     deferred: DeferredAppends,
     download: Download,
+    future: FutureBranch,
     /// Recently rejected blocks whose execution commitment differs from the local one, if any.
     mismatched: Option<MismatchedBranch>,
     mempool: Mempool,
@@ -195,6 +199,7 @@ impl Replica {
             clock_sent: Tick(0),
             deferred: DeferredAppends::default(),
             download: Download::default(),
+            future: FutureBranch::default(),
             mismatched: None,
             mempool: Mempool::new(MEMPOOL_CAPACITY),
             held_upgrades: HeldUpgrades::new(),

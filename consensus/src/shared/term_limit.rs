@@ -5,6 +5,9 @@
 //! reach the last term. A node that was away while the term advanced further still catches up once enough voters
 //! respond. A fixed upper bound would instead stop all elections once it was reached.
 //!
+//! A dishonest peer can make one honest voter jump several times, out of the others' reach. If they then lack a leader
+//! for `stall_ms`, they follow that voter by [`MAX_CATCH_UP`], and again after each further `stall_ms`.
+//!
 //! Rule numbers such as D-10 refer to `docs/consensus.md`.
 
 use std::collections::BTreeMap;
@@ -12,19 +15,24 @@ use std::collections::BTreeMap;
 use quipu_crypto::id::{Slot, Term};
 
 use super::safety::Rules;
-use super::state::SharedCore;
+use super::state::{RoleState, SharedCore};
 use crate::block::Block;
+use crate::input::Tick;
 use crate::message::{Message, Welcome};
 use crate::quorum;
 
 /// The largest increase that one peer can cause. It exceeds a year of 100 elections or restarts per second.
 const MAX_JUMP: u64 = 1 << 32;
+/// About as many jumps as a peer can cause in `stall_ms`, so catching up takes about as long as the peer has lied.
+const MAX_CATCH_UP: u64 = MAX_JUMP << 12;
 
 /// The highest values beyond the jump limit that each peer has reported: its own term, and this node's start number.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TermLimiter {
     terms: BTreeMap<Slot, Term>,
     starts: BTreeMap<Slot, u64>,
+    /// When this node last jumped towards a term that it did not accept.
+    jumped_at: Option<Tick>,
 }
 
 impl<B: Block, R: Rules> SharedCore<B, R> {
@@ -58,8 +66,19 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
                 .get(&slot)
                 .is_some_and(|reported| *reported >= highest_term)
         };
-        self.rules
-            .hears_term(highest_term, limit, quorum::is_majority(&others, reported_as_high))
+        let reported_by_majority = quorum::is_majority(&others, reported_as_high);
+        let is_plausible = self.rules.hears_term(highest_term, limit, reported_by_majority);
+        if !is_plausible && sender_term > limit && self.membership.is_voter(from) && self.is_jump_due() {
+            self.term_limiter.jumped_at = Some(self.now);
+            self.become_follower(sender_term.min(self.vote.term.plus(MAX_CATCH_UP)), None);
+        }
+        is_plausible
+    }
+
+    fn is_jump_due(&self) -> bool {
+        let mut events = self.term_limiter.jumped_at.into_iter().chain([self.last_leader_append]);
+        matches!(self.role_state, RoleState::PreCandidate(_))
+            && events.all(|at| self.now.since(at) >= self.settings.stall_ms)
     }
 
     /// Whether it is plausible that this node once had the start number `start`, as `from` reports. The node

@@ -45,6 +45,10 @@ impl EventLoop {
         let executed = self.replica.executed();
         let waiting = u64::try_from(self.replica.waiting()).unwrap_or(u64::MAX);
         let certified = self.replica.certified();
+        if certified < *self.handles.status.watch_certified().borrow() {
+            // A dishonest voter has had a certified block replaced.
+            self.handles.status.set_certified(certified);
+        }
         let corruption = self.handles.damages.stats();
         self.handles.status.set(|node| {
             node.role = self.handles.roll.role(status.role).to_owned();

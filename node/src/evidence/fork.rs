@@ -1,5 +1,6 @@
 //! Fork detection: a quorum has certified a different block than the one this node committed at the same height (H-1 in
-//! `docs/consensus.md`). This misbehaviour, unlike that of a single peer, must halt an honest node.
+//! `docs/consensus.md`). One dishonest voter can obtain such a certificate, so the node halts only if the signers have
+//! also executed the other branch.
 //!
 //! Blocks that extend the local chain are not tracked. For competing branches, the most recent headers are kept
 //! regardless of who sent them, and a certificate for one is verified against the membership that the local chain has
@@ -38,15 +39,66 @@ pub struct CertifiedFork {
     pub certificate: Certificate,
 }
 
+/// The prefix of the names of the files that prove a fork.
+const FILE_PREFIX: &str = "contradiction-";
+
+/// Returns the name of a file in the node directory that records a fork, if there is one.
+pub(crate) fn find_saved_fork(store: &Store) -> Option<String> {
+    let entries = std::fs::read_dir(evidence::evidence_dir(store)).ok()?;
+    let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    names.filter(|name| name.starts_with(FILE_PREFIX)).min()
+}
+
 impl CertifiedFork {
+    /// Saves the evidence. Returns the reason for which the node must halt, or `None` if it can continue.
+    #[must_use]
+    pub fn report(&self, store: &Store) -> Option<String> {
+        if self.is_executed(store) {
+            return Some(self.save_evidence(store));
+        }
+        self.report_once(store);
+        None
+    }
+
+    /// Whether the signers have executed blocks that the chain in `store` does not have. An honest signer never
+    /// replaces those, so the two histories cannot merge again, and the node must halt.
+    fn is_executed(&self, store: &Store) -> bool {
+        let theirs = self.above.last().unwrap_or(&self.shown.header).executed;
+        // The branches may part below the first header that a peer has shown.
+        let own = store.executed_at(theirs.height).ok().flatten();
+        theirs.height >= self.held.height || own.is_some_and(|own| own.results_chain != theirs.results_chain)
+    }
+
+    /// Saves and logs a fork that is not executed, unless one at this height is already saved.
+    fn report_once(&self, store: &Store) {
+        let path = evidence::evidence_dir(store).join(self.file_name());
+        if !path.exists() && !path.with_extension("txt").exists() {
+            let (location, offenders) = (self.save_proof(store), self.describe_offenders(store));
+            tracing::error!(
+                "a majority of the voters has signed a different block at height {} than the one this node committed, \
+                 which takes a dishonest node. Nothing shows that they have executed it, so this node continues. \
+                 {location}{offenders}",
+                self.held.height,
+            );
+        }
+    }
+
+    fn file_name(&self) -> String {
+        format!("{FILE_PREFIX}{}", self.held.height)
+    }
+
+    /// Writes the proof of the fork, and returns a sentence that says where it is.
+    fn save_proof(&self, store: &Store) -> String {
+        let branch = [&self.shown.header].into_iter().chain(&self.above).cloned();
+        let proof = store.overruled_block(&branch.collect::<Vec<_>>(), &self.certificate);
+        evidence::save_halt_proof(store, &self.file_name(), proof, self)
+    }
+
     /// Writes the evidence to the node directory (the parent of the store's directory). Returns a message that says why
     /// the node halts and which nodes provably equivocated.
     #[must_use]
     pub fn save_evidence(&self, store: &Store) -> String {
-        let height = self.held.height;
-        let branch = [&self.shown.header].into_iter().chain(&self.above).cloned();
-        let proof = store.overruled_block(&branch.collect::<Vec<_>>(), &self.certificate);
-        let location = evidence::save_halt_proof(store, &format!("contradiction-{height}"), proof, self);
+        let (height, location) = (self.held.height, self.save_proof(store));
         format!(
             "a majority of the voters has signed a different block at height {height} than the one this \
                  node committed: {} is certified, but this node has {}. One of the two histories is false, and \

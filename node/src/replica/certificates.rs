@@ -32,7 +32,7 @@ use crate::validation::CommitSignature;
 /// The newest certificate, and the state of signing and collecting the next one.
 #[derive(Debug)]
 pub(super) struct CertificateCollector {
-    /// The newest certificate. Its block is in the local chain and is final.
+    /// The newest certificate. Its block is in the local chain.
     newest: Option<Certificate>,
     /// The header of that block, if the engine had the block in memory.
     header: Option<SignedHeader>,
@@ -78,7 +78,10 @@ impl CertificateCollector {
     }
 
     /// Handles a log truncation. A removed block may have carried the newest certificate, so it must be carried again.
-    pub(super) fn on_truncate(&mut self) {
+    /// A dishonest voter can even have a certified block removed. A block that carried its certificate would be
+    /// invalid.
+    pub(super) fn on_truncate(&mut self, from: Height) {
+        self.newest.take_if(|newest| newest.height >= from);
         self.carried = Height::ZERO;
     }
 
@@ -95,6 +98,11 @@ impl Replica {
     #[must_use]
     pub fn certified(&self) -> Height {
         self.certificates.height()
+    }
+
+    /// Whether the network produces certificates.
+    pub(super) fn has_certificates(&self) -> bool {
+        self.chain.tip().membership().parameters.certificates
     }
 
     /// Schedules a block that the engine wants signed. [`Self::sign`] creates the signature.
@@ -216,7 +224,11 @@ impl Replica {
     /// Handles a valid certificate from a peer. It is for a block of the local chain, or for one that this node
     /// rejected.
     pub(super) fn on_peer_certificate(&mut self, certificate: &Certificate, out: &mut Vec<Action>) {
-        if !self.halt_if_diverged(certificate, out) {
+        self.future.on_certificate(certificate);
+        // The validator also knows blocks that were replaced, so the hash matters even below the commit height.
+        let local = self.engine.block(certificate.height).map(ChainBlock::id);
+        let is_local = local.unwrap_or(self.committed).hash == certificate.hash;
+        if !self.halt_if_diverged(certificate, out) && is_local {
             self.store_certificate(certificate, out);
         }
     }
@@ -238,7 +250,7 @@ impl Replica {
         }
     }
 
-    /// Handles a certificate that conflicts with a block in the store, and halts the node if that block is committed.
+    /// Handles a certificate that conflicts with a block in the store, and reports it if that block is committed.
     /// An uncommitted block may be replaced, and the engine may already have replaced it before the store was updated.
     pub(super) fn on_certified_fork(&self, fork: Box<CertifiedFork>, out: &mut Vec<Action>) {
         let height = fork.held.height;
@@ -282,7 +294,7 @@ impl Replica {
 
     /// On the leader: requests signatures for the block being proposed, if the network has certificates.
     pub(super) fn request_signatures(&mut self, now: Tick) {
-        if self.chain.tip().membership().parameters.certificates {
+        if self.has_certificates() {
             self.certificates.requested_at = now;
             self.certificates.is_collecting = true;
             self.engine_inputs.push_back(Input::Certify);

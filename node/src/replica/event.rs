@@ -197,7 +197,8 @@ pub enum Action {
     Certify(Certificate),
     /// Report that the engine saw two different blocks with the same height and term.
     Evidence(ConflictEvidence),
-    /// Save the evidence and halt: a quorum has certified a block that conflicts with a locally committed one.
+    /// A quorum has certified a block that conflicts with a locally committed one. Halt if [`CertifiedFork::report`]
+    /// says so.
     Contradicted(Box<CertifiedFork>),
     /// Report that the header `said`, which `leader` sent or proposed, contains a different execution commitment than
     /// this node computed. The replica informs the engine itself.

@@ -12,7 +12,7 @@ use quipu_consensus::block::Block as _;
 use quipu_consensus::input::{Input, SessionId};
 use quipu_consensus::message::{Append, Message};
 use quipu_crypto::id::{BlockId, Slot, Term};
-use quipu_ledger::block::ExecutionCommitment;
+use quipu_ledger::block::Header;
 use quipu_ledger::evidence::SignedHeader;
 
 use super::{Action, Replica, StepContext};
@@ -38,11 +38,11 @@ impl DeferredAppends {
         }
     }
 
-    /// Returns the last block passed to the engine, if appends from this session and `term` are deferred behind it.
-    /// Appends from another term do not count: a leader that was deposed and re-elected may have truncated that block.
-    fn blocked_at(&self, from: Slot, session: SessionId, term: Term) -> Option<BlockId> {
+    /// Returns the first deferred append, if it is from this session and `term`. Appends from another term do not
+    /// count: a leader that was deposed and re-elected may have truncated the block that they follow.
+    fn first(&self, from: Slot, session: SessionId, term: Term) -> Option<&Append<ChainBlock>> {
         let is_same_leader = |first: &&Append<ChainBlock>| self.from == Some((from, session)) && first.term == term;
-        self.queue.front().filter(is_same_leader).map(|first| first.previous)
+        self.queue.front().filter(is_same_leader)
     }
 
     /// Queues an append. If it would exceed [`MAX_DEFERRED_BYTES`] it is dropped, and the leader resends it.
@@ -99,8 +99,11 @@ impl Replica {
             append = self.resolve_match_point(append, out);
         }
         // This append extends the deferred ones, so the engine sees only a heartbeat at the point where they wait.
-        if let Some(waits_at) = self.deferred.blocked_at(from, session, append.term) {
-            let heartbeat = to_heartbeat(&append, waits_at);
+        if let Some(waiting) = self.deferred.first(from, session, append.term) {
+            let mut heartbeat = to_heartbeat(&append, waiting.previous);
+            if !self.is_elected(from, append.term, &[]) {
+                heartbeat.commit = self.proven_commit(heartbeat.commit, &[], &waiting.blocks);
+            }
             if !append.blocks.is_empty() {
                 self.deferred.push(from, session, append);
             }
@@ -128,18 +131,20 @@ impl Replica {
     /// Retries the deferred appends after execution has advanced.
     pub(super) fn retry_deferred(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         while let Some((from, session, append)) = self.deferred.pop() {
-            let parent = self.header_commitment(append.previous);
-            let first = append
-                .blocks
-                .first()
-                .map(|block| self.classify_block(context, append.commit, block, parent));
+            let parent = self.local_header(append.previous);
+            let first = append.blocks.first();
+            let first = first.map(|block| self.classify_block(context, append.commit, block, parent));
             if matches!(first, Some(BlockDisposition::Defer)) {
-                if self.has_block(append.previous) {
+                if !self.has_block(append.previous) {
+                    // The preceding blocks were lost. Drop this append, or it would block the queue forever.
+                    continue;
+                }
+                // Execution may be waiting for a commit that only these blocks prove.
+                let proven = self.proven_commit(append.commit, &[], &append.blocks);
+                if proven.height.min(append.previous.height) <= self.committed.height {
                     self.deferred.push_front(append);
                     return;
                 }
-                // The preceding blocks were lost. Drop this append, or it would block the queue forever.
-                continue;
             }
             if let Some(rest) = self.pass_prefix(context, from, session, append, out) {
                 if self.deferred.from == Some((from, session)) {
@@ -170,7 +175,9 @@ impl Replica {
         let rest = blocks.split_off(passed);
         let last = blocks.last().map_or(append.previous, quipu_consensus::block::Block::id);
         let mut prefix = with_blocks(append.clone(), blocks);
-        if !rest.is_empty() {
+        if !self.is_elected(from, append.term, &prefix.blocks) {
+            prefix.commit = self.proven_commit(append.commit, &prefix.blocks, &rest);
+        } else if !rest.is_empty() {
             prefix.commit = clamp_commit(append.commit, last);
         }
         self.pass_append_to_engine(context, from, session, prefix, out);
@@ -200,18 +207,19 @@ impl Replica {
     }
 
     /// Returns how many of `blocks`, which follow `previous`, may be passed to the engine now, and the disposition of
-    /// the next one. `commit` is the sender's last committed block.
+    /// the next one. `commit` is the block that the sender calls committed.
     pub(super) fn check_blocks(
-        &self,
+        &mut self,
         context: &StepContext<'_>,
         previous: BlockId,
         blocks: &[ChainBlock],
         commit: BlockId,
     ) -> (usize, BlockDisposition) {
-        let mut parent = self.header_commitment(previous);
+        self.track_future_blocks(context, previous, blocks);
+        let mut parent = self.local_header(previous);
         for (index, block) in blocks.iter().enumerate() {
             match self.classify_block(context, commit, block, parent) {
-                BlockDisposition::Pass => parent = Some(block.block().header().executed),
+                BlockDisposition::Pass => parent = Some(block.block().header()),
                 other => return (index, other),
             }
         }
@@ -223,18 +231,18 @@ impl Replica {
         context: &StepContext<'_>,
         commit: BlockId,
         block: &ChainBlock,
-        parent: Option<ExecutionCommitment>,
+        parent: Option<&Header>,
     ) -> BlockDisposition {
         let header = block.block().header();
         if header.height <= self.committed.height {
             return BlockDisposition::Pass; // already committed; the engine compares its hash
         }
-        if header.height > commit.height && self.is_from_the_future(context, header) {
+        if self.is_from_the_future(context, block, parent, commit) {
             tracing::warn!(height = %header.height, time = %header.time,
                 "block time is too far ahead of this node's clock; ignoring the block for now");
             return BlockDisposition::TooFarAhead;
         }
-        if parent == Some(header.executed) {
+        if parent.is_some_and(|parent| parent.executed == header.executed) {
             return BlockDisposition::Pass;
         }
         match self.execution_quorum.commitment_at(header.executed.height) {
@@ -252,10 +260,9 @@ impl Replica {
         id.height <= self.committed.height || self.chain.at(id).is_some()
     }
 
-    /// Returns the execution commitment in the header of a local block, or `None` if that header is not in memory. The
-    /// caller then requires a locally computed commitment, which is stricter.
-    fn header_commitment(&self, id: BlockId) -> Option<ExecutionCommitment> {
-        Some(self.chain.at(id)?.header().executed)
+    /// Returns the header of a local block, or `None` if it is not in memory. The checks of its child are then stricter.
+    fn local_header(&self, id: BlockId) -> Option<&Header> {
+        Some(self.chain.at(id)?.header())
     }
 
     fn pass_append_to_engine(

@@ -2,8 +2,8 @@
 //! or to catch up.
 //!
 //! Invariant: a downloaded block reaches the engine only after the checks that a leader's block gets, whatever its
-//! term. The part of a piece that waits for local execution is held, and passed on in order. At most one piece is held,
-//! so the frame size bounds the memory.
+//! term. The part of a piece that waits for local execution or for a certificate is held, and passed on in order. At
+//! most one piece is held, so the frame size bounds the memory.
 
 use quipu_consensus::block::Block as _;
 use quipu_consensus::input::{PaxosInput, SessionId};
@@ -23,6 +23,21 @@ struct DownloadSource {
     peer: Slot,
     session: SessionId,
     target: BlockId,
+}
+
+impl DownloadSource {
+    /// A request for the piece that follows `after`, unless the chain ends there.
+    fn request_after(self, after: BlockId) -> Option<Action> {
+        let target = self.target;
+        let request = PaxosOutput {
+            to: self.peer,
+            session: self.session,
+            class: StreamClass::Control,
+            message: PaxosMessage::SuffixRequest(SuffixRequest { target, after }),
+            after: None,
+        };
+        (after.height < target.height).then(|| send_action(request))
+    }
 }
 
 /// The engine's latest download, which it may have ended since.
@@ -48,9 +63,17 @@ impl Replica {
         match frame {
             PeerFrameV3::Links(_) => {}
             PeerFrameV3::Paxos(PaxosMessage::Suffix(suffix)) => self.on_suffix(context, from, session, suffix, out),
+            PeerFrameV3::Paxos(PaxosMessage::HeartbeatReply(mut reply)) => {
+                // A peer without a leader commits what it has downloaded only when it has a certificate.
+                if reply.leader.is_none() && reply.commit.height < self.certified() {
+                    self.send_certificate(from, session, out);
+                }
+                reply.commit = self.proven_reply_commit(reply.commit);
+                let message = PaxosMessage::HeartbeatReply(reply);
+                self.step_paxos(context, PaxosInput { from, session, message }, out);
+            }
             PeerFrameV3::Paxos(
                 message @ (PaxosMessage::HeartbeatRequest { .. }
-                | PaxosMessage::HeartbeatReply(_)
                 | PaxosMessage::Prepare(_)
                 | PaxosMessage::Promise(_)
                 | PaxosMessage::SuffixRequest(_)
@@ -81,7 +104,7 @@ impl Replica {
         }
     }
 
-    /// Passes on more of the held piece after execution has advanced.
+    /// Passes on more of the held piece after execution has advanced, or a certificate may have arrived.
     pub(super) fn retry_held_suffix(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         if let (Some(source), Some(suffix)) = (self.download.source, self.download.held.take()) {
             self.pass_suffix(context, source, suffix, out);
@@ -117,11 +140,24 @@ impl Replica {
         if self.is_mismatched_tip(suffix.previous) {
             self.follow_mismatched_branch(source, &suffix.blocks, out);
         } else if self.download.source == Some(source) {
-            self.pass_suffix(context, source, suffix, out);
+            let last = suffix.blocks.last().map(ChainBlock::id);
+            if self.future.has(suffix.previous) && !self.has_block(suffix.previous) {
+                self.track_future_blocks(context, suffix.previous, &suffix.blocks);
+                self.retry_held_suffix(context, out);
+            } else {
+                self.pass_suffix(context, source, suffix, out);
+            }
+            // A later block carries the certificate that held blocks from the future need, and no leader sends it.
+            let held = self.download.held.as_ref().and_then(|held| held.blocks.last());
+            if held.is_some_and(|held| self.future.awaits_certificate(held.id()))
+                && let Some(last) = last.filter(|last| self.future.has(*last))
+            {
+                out.extend(source.request_after(last));
+            }
         }
     }
 
-    /// Passes the acceptable prefix of `suffix` to the engine, and holds the rest if it waits for local execution.
+    /// Passes the acceptable prefix of `suffix` to the engine, and holds the rest if it may pass later.
     fn pass_suffix(
         &mut self,
         context: &mut StepContext<'_>,
@@ -132,15 +168,25 @@ impl Replica {
         let (passed, stopped_by) = self.check_blocks(context, suffix.previous, &suffix.blocks, suffix.commit);
         let blocks: Vec<ChainBlock> = suffix.blocks.drain(..passed).collect();
         let last = blocks.last().map_or(suffix.previous, ChainBlock::id);
-        self.pass_part(context, source, Suffix { blocks, ..suffix }, out);
+        let commit = self.proven_commit(suffix.commit, &blocks, &suffix.blocks);
+        self.pass_part(
+            context,
+            source,
+            Suffix {
+                blocks,
+                commit,
+                ..suffix
+            },
+            out,
+        );
         suffix.previous = last;
         // The engine takes no blocks of a download that it has ended.
         if !self.has_block(last) || self.download.source != Some(source) {
             return;
         }
         match stopped_by {
-            BlockDisposition::Pass | BlockDisposition::TooFarAhead => {}
-            BlockDisposition::Defer => self.download.held = Some(suffix),
+            BlockDisposition::Pass => {}
+            BlockDisposition::Defer | BlockDisposition::TooFarAhead => self.download.held = Some(suffix),
             BlockDisposition::Mismatch => {
                 self.on_downloaded_mismatch(source, &suffix.blocks, out);
                 self.refuse_download_from(context, source.peer, out);
@@ -168,16 +214,8 @@ impl Replica {
     fn follow_mismatched_branch(&mut self, source: DownloadSource, blocks: &[ChainBlock], out: &mut Vec<Action>) {
         self.extend_mismatched_branch(blocks, out);
         let Some(last) = blocks.last() else { return };
-        let (target, after) = (source.target, last.id());
-        let has_certificates = self.chain.tip().membership().parameters.certificates;
-        if has_certificates && after.height < target.height && self.is_mismatched_tip(after) {
-            out.push(send_action(PaxosOutput {
-                to: source.peer,
-                session: source.session,
-                class: StreamClass::Control,
-                message: PaxosMessage::SuffixRequest(SuffixRequest { target, after }),
-                after: None,
-            }));
+        if self.has_certificates() && self.is_mismatched_tip(last.id()) {
+            out.extend(source.request_after(last.id()));
         }
     }
 

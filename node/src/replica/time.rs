@@ -4,8 +4,7 @@
 use quipu_client::protocol::ClockStatus;
 use quipu_consensus::input::{Input, SessionId, Tick};
 use quipu_crypto::id::{Slot, TimeMs};
-use quipu_ledger::block::{Header, Items};
-use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
+use quipu_ledger::block::Items;
 use quipu_ledger::membership::MembershipRecord;
 
 use super::{Action, Replica, StepContext, send_control_frame};
@@ -100,13 +99,5 @@ impl Replica {
         }
         let confirmed_time = self.proposer.awaited_time(time).max(Some(tip.header().time));
         time.min(confirmed_time.unwrap_or(time).plus(UNCONFIRMED_TIME_STEP_MS))
-    }
-
-    /// Whether a follower must ignore an uncommitted block for now, because its time is in the future. This holds for
-    /// blocks of earlier terms too, or the next election would make such a block final. A block that repeats the time
-    /// of the tip does not move the chain's time, so a chain that is already ahead can still grow.
-    pub(super) fn is_from_the_future(&self, context: &StepContext<'_>, header: &Header) -> bool {
-        let is_ahead = header.time.since(self.time(context.now)) > MAX_TIME_AHEAD_MS;
-        is_ahead && header.time != self.chain.tip().header().time
     }
 }

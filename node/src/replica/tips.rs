@@ -79,7 +79,7 @@ impl Replica {
             match operation {
                 LogOperation::Truncate { from } => {
                     self.proposer.on_truncate(*from);
-                    self.certificates.on_truncate();
+                    self.certificates.on_truncate(*from);
                     self.chain.truncate(*from);
                     self.governance.on_truncate(*from);
                 }

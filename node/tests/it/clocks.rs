@@ -1,9 +1,12 @@
 //! Replicas with wrong wall clocks, in virtual time: the chain's time stays right, and writes go on.
 
+use quipu_consensus::engine::{EngineKind, EngineSettings};
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::result::Outcome;
+use quipu_node::limits::ENGINE_SETTINGS;
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Engines};
+use crate::genesis::Founding;
 
 const DAY: i64 = 86_400_000;
 
@@ -103,6 +106,40 @@ fn a_node_that_was_away_accepts_committed_blocks_from_the_future() {
     cluster.restart(down);
     cluster.run(5_000);
     cluster.assert_converged();
+}
+
+/// Each message has one block, so the certificate that covers it comes in a later message.
+#[test]
+fn certified_blocks_from_the_future_arrive_over_several_appends_or_pieces() {
+    for engine in [EngineKind::Raft, EngineKind::Paxos] {
+        let settings = EngineSettings {
+            append_bytes: 1,
+            ..ENGINE_SETTINGS
+        };
+        let (mut cluster, away) = (
+            Cluster::with_engines(Founding::with_learner(3), Engines::new(engine, settings)),
+            3,
+        );
+        cluster.run_until_leader();
+        cluster.kill(away);
+        cluster.clocks_ahead.extend((0..3).map(|node| (node, 40_000)));
+        cluster.run(12_000);
+        let leader = cluster.run_until_leader();
+        for _ in 0..8 {
+            cluster.put(leader, "key", "value");
+            cluster.run(10);
+        }
+        cluster.run(500);
+        cluster.clocks_ahead.clear();
+        cluster.run(10);
+        if engine == EngineKind::Paxos {
+            cluster.separate(away, &[leader]);
+        }
+        cluster.restart(away);
+        cluster.run(5_000);
+        assert!(cluster.header(away, cluster.tip(away)).time.since(cluster.time()) > MAX_TIME_AHEAD_MS);
+        cluster.assert_converged();
+    }
 }
 
 #[test]

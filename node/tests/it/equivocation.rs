@@ -1,5 +1,5 @@
 //! Equivocation in a cluster of replicas, signed with one node's key. The others store the evidence, identify the node
-//! and continue. They halt only if two conflicting histories are both certified.
+//! and continue. They halt only if two conflicting histories are both certified and executed.
 
 use std::sync::Arc;
 
@@ -94,13 +94,18 @@ fn a_node_that_learns_of_a_certified_fork_halts_and_accuses_the_leader() {
     let parent = cluster.chain_tip(other);
     let second = idle_block(&cluster, liar, &parent, 1);
     let end = Arc::clone(second.tip().unwrap());
-    let keys = [liar, other].map(|node| cluster.key(node).clone());
-    let both = [(liar, &keys[0]), (other, &keys[1])];
-    let certificate = certified(certificate_by(&cluster, &end, &both));
-    for frame in [appending(&parent, second), committing(&end), certificate] {
+    for frame in [appending(&parent, second), committing(&end)] {
         cluster.told(liar, other, frame);
     }
-    assert_eq!(cluster.certified(other), end.id().height);
+    let result = block_of(&cluster, liar, &end, 1, cluster.executed(other));
+    let top = Arc::clone(result.tip().unwrap());
+    let keys = [liar, other].map(|node| cluster.key(node).clone());
+    let both = [(liar, &keys[0]), (other, &keys[1])];
+    let certificate = certified(certificate_by(&cluster, &top, &both));
+    for frame in [appending(&end, result), committing(&top), certificate] {
+        cluster.told(liar, other, frame);
+    }
+    assert_eq!(cluster.certified(other), top.id().height);
     let ticket = cluster.put(liar, "key", "first history");
     cluster.run(10);
     assert_eq!(cluster.receipt(liar, ticket).version.height, end.id().height);
@@ -110,7 +115,7 @@ fn a_node_that_learns_of_a_certified_fork_halts_and_accuses_the_leader() {
     cluster.run(1_500);
     let (node, found) = cluster.contradicted.first().cloned().unwrap();
     assert!([one, other].contains(&node));
-    assert_eq!(found.held.height, end.id().height);
+    assert_eq!(found.held.height, top.id().height);
     let slot = cluster.slot(liar);
     assert!(
         accused_by(&cluster, node).contains(&(slot, "two_blocks")),

@@ -21,6 +21,7 @@ mod certificates;
 mod clocks;
 mod equivocation;
 mod extended_decoders;
+mod lying_node;
 mod paxos;
 mod peer_v3;
 mod released_paths;

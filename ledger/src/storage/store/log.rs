@@ -203,7 +203,7 @@ impl Store {
         Ok(())
     }
 
-    /// Adds the removal of the blocks from `from` on to `batch`, and returns the new tip.
+    /// Adds the removal of the blocks from `from` on, and of their certificates, to `batch`, and returns the new tip.
     fn truncate(
         &self,
         batch: &mut WriteBatch,
@@ -220,7 +220,7 @@ impl Store {
             return Err(error);
         };
         let (first, end) = (height_key(from), height_key(tip.height.next()));
-        for family in [Family::Headers, Family::Bodies] {
+        for family in [Family::Headers, Family::Bodies, Family::Certificates] {
             batch.delete_range_cf(self.0.database.family(family)?, first, end);
         }
         match appended.get(&last) {

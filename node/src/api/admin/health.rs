@@ -16,6 +16,7 @@ use quipu_ledger::store::Store;
 use quipu_ledger::store::schema::FORMAT_VERSION;
 use tokio::sync::{Mutex, oneshot};
 
+use crate::evidence::fork::find_saved_fork;
 use crate::inbox::LoopEvent;
 use crate::membership::CurrentMembership;
 use crate::mempool::ingress::IngressGauge;
@@ -68,8 +69,8 @@ impl NodeHandles {
 /// A failed health check, or a warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedCheck {
-    /// The name of the check: `start`, `loop`, `membership`, `disk`, `leader` or `lag`; in a warning, `clock` or
-    /// `chain_time`.
+    /// The name of the check: `start`, `loop`, `membership`, `disk`, `leader` or `lag`; in a warning, `clock`,
+    /// `chain_time` or `fork`.
     pub part: &'static str,
     /// A human-readable explanation.
     pub reason: String,
@@ -136,7 +137,7 @@ impl Health {
     /// Problems that do not stop the node from serving clients. The chain's time is the same on every node, so failing
     /// readiness for it would only take the whole network out of a load balancer.
     pub(crate) fn warnings(&self) -> Vec<FailedCheck> {
-        let Some(NodeHandles { status, .. }) = self.running() else {
+        let Some(NodeHandles { status, store, .. }) = self.running() else {
             return Vec::new();
         };
         let (chain_ahead_ms, clock) = (status.chain_ahead_ms(), status.get().clock);
@@ -154,7 +155,14 @@ impl Health {
                 format!("this node's clock is {seconds} s {side} the other voters'"),
             )
         });
-        chain.into_iter().chain(clock).collect()
+        let fork = find_saved_fork(store).map(|file| {
+            let text = format!(
+                "the file {file} in the node's directory shows a certified block that conflicts with this node's chain; \
+                 see \"A dishonest node\" in docs/security.md"
+            );
+            FailedCheck::new("fork", text)
+        });
+        chain.into_iter().chain(clock).chain(fork).collect()
     }
 
     /// The readiness check: whether clients should be sent to this node.

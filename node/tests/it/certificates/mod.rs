@@ -268,7 +268,7 @@ fn a_node_stops_where_a_majority_has_signed_against_what_it_has_committed_and_no
     let (honest, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.put(leader, "key", "value");
     cluster.run(1_000);
-    // The liars' block has the place of the last one, and the certificate comes in the next.
+    // The liars' block has the place of the last one, the next names its result, and a third has the certificate.
     let (height, keys) = (
         cluster.tip(honest),
         [leader, other].map(|node| cluster.key(node).clone()),
@@ -284,7 +284,13 @@ fn a_node_stops_where_a_majority_has_signed_against_what_it_has_committed_and_no
         let false_one = rules::seal(header, body, &keys[0]).unwrap();
         let tip = Arc::new(parent.extend(&false_one).unwrap());
         let first = appending(&parent, ChainBlock::new(false_one, Arc::clone(&tip)));
-        [first, carrying(&tip, certified(&tip), &keys[0])]
+        let result = naming_result(&tip, &keys[0]);
+        let top = Arc::clone(result.tip().unwrap());
+        [
+            first,
+            appending(&tip, result),
+            carrying(&top, certified(&top), &keys[0]),
+        ]
     };
     let stranger = SecretKey::from_seed([99; 32]);
     for liars in [vec![(leader, &keys[0])], vec![(leader, &keys[0]), (other, &stranger)]] {
@@ -339,19 +345,9 @@ fn a_certificate_speaks_for_all_that_its_block_stands_on() {
     );
     let mut tip = Arc::new(chain_to(&cluster, honest, height.previous().unwrap()));
     for _ in 0..3 {
-        let body = Body {
-            items: Items::Transactions(Vec::new()),
-            certificate: None,
-        };
-        let header = tip.header();
-        let header = tip.next(header.term, header.time, header.proposer, header.executed, &body);
-        let block = rules::seal(header, body, &keys[0]).unwrap();
-        let next = Arc::new(tip.extend(&block).unwrap());
-        cluster.shown(
-            leader,
-            honest,
-            appending(&tip, ChainBlock::new(block, Arc::clone(&next))),
-        );
+        let block = naming_result(&tip, &keys[0]);
+        let next = Arc::clone(block.tip().unwrap());
+        cluster.shown(leader, honest, appending(&tip, block));
         tip = next;
     }
     let certificate = certificate_by(&cluster, &tip, &[(leader, &keys[0]), (other, &keys[1])]);
@@ -387,6 +383,20 @@ fn a_leader_that_was_cut_off_gives_up_its_blocks_for_certified_ones_and_goes_on(
     cluster.run(3_000);
     cluster.assert_converged();
     assert_eq!(cluster.contradicted, []);
+}
+
+/// An empty block whose header says that its parent is executed.
+fn naming_result(parent: &ChainTip, leader: &SecretKey) -> ChainBlock {
+    let body = Body {
+        items: Items::Transactions(Vec::new()),
+        certificate: None,
+    };
+    let below = parent.header();
+    let mut header = parent.next(below.term, below.time, below.proposer, below.executed, &body);
+    header.executed.height = below.height;
+    let block = rules::seal(header, body, leader).unwrap();
+    let tip = Arc::new(parent.extend(&block).unwrap());
+    ChainBlock::new(block, tip)
 }
 
 /// The leader's append of a block on `tip` that carries `certificate`.

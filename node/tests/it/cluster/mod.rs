@@ -1,6 +1,7 @@
 //! Harness: a single-threaded cluster of replicas on real stores. Each action is performed immediately or queued.
 
 mod change;
+pub(crate) mod liar;
 mod look;
 mod paxos;
 mod upgrade;
@@ -48,6 +49,14 @@ use quipu_node::validation::{MessageValidator, TipUpdate, ValidatedBlock};
 
 pub(crate) use self::paxos::Engines;
 use crate::genesis::{BEGIN_MS, Founding, slot_of};
+
+pub(crate) fn put_operation(key: &str, value: &str) -> Operation {
+    Operation::Put {
+        namespace: Namespace::new("default").unwrap(),
+        key: key.into(),
+        value: value.into(),
+    }
+}
 
 struct Seeded(u64);
 
@@ -112,6 +121,10 @@ pub(crate) struct Cluster {
     pub(crate) signed: BTreeMap<(usize, Term, Height), Hash>,
     /// The nodes that halted because a certified block conflicts with one that they committed.
     pub(crate) contradicted: Vec<(usize, CertifiedFork)>,
+    /// The nodes that learned of such a block, but went on because its branch was not executed.
+    pub(crate) warned_of_fork: Vec<usize>,
+    liar: Option<liar::Liar>,
+    pub(crate) history: liar::History,
     /// Whether the test misbehaves with a node's key. If not, no node may suspect another.
     pub(crate) lies: bool,
     /// Verified evidence, with the node that found it.
@@ -174,6 +187,9 @@ impl Cluster {
             questions: 0,
             signed: BTreeMap::new(),
             contradicted: Vec::new(),
+            warned_of_fork: Vec::new(),
+            liar: None,
+            history: liar::History::default(),
             lies: false,
             accused: Vec::new(),
             wrong: BTreeSet::new(),
@@ -382,20 +398,14 @@ impl Cluster {
 
     /// A client of `node` sets a key.
     pub(crate) fn put(&mut self, node: usize, key: &str, value: &str) -> Ticket {
-        let put = Operation::Put {
-            namespace: Namespace::new("default").unwrap(),
-            key: key.into(),
-            value: value.into(),
-        };
-        let ticket = self.submit(node, put);
+        let ticket = self.submit(node, put_operation(key, value));
         self.deliver();
         ticket
     }
 
-    /// A client of `node` submits a transaction, and nothing is delivered yet.
-    fn submit(&mut self, node: usize, operation: Operation) -> Ticket {
+    /// A new transaction of the client.
+    pub(crate) fn sign(&mut self, operation: Operation) -> SignedTransaction {
         self.tickets += 1;
-        let ticket = Ticket(self.tickets);
         let mut nonce = [0; 16];
         nonce[..8].copy_from_slice(&self.tickets.to_le_bytes());
         let body = TransactionBody {
@@ -407,7 +417,13 @@ impl Cluster {
             operations: vec![operation],
             memo: Vec::new(),
         };
-        let transaction = SignedTransaction::sign(body, &self.client).unwrap().verify().unwrap();
+        SignedTransaction::sign(body, &self.client).unwrap()
+    }
+
+    /// A client of `node` submits a transaction, and nothing is delivered yet.
+    fn submit(&mut self, node: usize, operation: Operation) -> Ticket {
+        let transaction = self.sign(operation).verify().unwrap();
+        let ticket = Ticket(self.tickets);
         self.handle(
             node,
             Event::Submit {
@@ -496,6 +512,7 @@ impl Cluster {
         match action {
             Action::Persist { seq, operations, sync } => {
                 for operation in &operations {
+                    self.history.record(node, operation);
                     if let LogOperation::Append(blocks) = operation {
                         blocks.iter().for_each(|block| {
                             running
@@ -542,6 +559,7 @@ impl Cluster {
                 if self.wrong.contains(&node) {
                     done.executed.state_digest = Hash::from_bytes([66; 32]);
                 }
+                self.history.computed.push((node, done.executed));
                 events.push_back(Event::Executed(ExecutedBlock {
                     id: block.id(),
                     time: block.header().time,
@@ -592,6 +610,15 @@ impl Cluster {
                     .unwrap();
             }
             Action::Evidence(evidence) => assert!(self.lies, "{evidence:?}"),
+            Action::Contradicted(found) if found.report(&running.store).is_none() => {
+                let saved = running
+                    .store
+                    .dir()
+                    .with_file_name(format!("contradiction-{}", found.held.height));
+                assert!(saved.exists() || saved.with_extension("txt").exists());
+                assert!(self.lies, "{found:?}");
+                self.warned_of_fork.push(node);
+            }
             Action::Contradicted(found) => self.contradicted.push((node, *found)),
             Action::Diverged(found) => self.diverged.push((node, *found)),
             Action::Distrusted { leader, said } => {
@@ -605,6 +632,10 @@ impl Cluster {
     /// Sends a frame. For a signature, asserts that the block and the signing record are stored, and that the node has
     /// never signed a different block of that term and height (P8, H-5).
     fn send(&mut self, node: usize, to: Slot, session: SessionId, frame: bytes::Bytes) {
+        if let Some(liar) = self.liar.as_mut().filter(|liar| liar.node == node) {
+            let (frame, to) = ((liar.rewrite)(frame), self.index(to));
+            return self.wires.extend(frame.map(|frame| (node, to, session, frame)));
+        }
         if ExtendedPeerFrame::decode(&frame).is_some() {
             let to = self.index(to);
             assert_ne!(self.levels.get(&to), Some(&Level::INITIAL), "it cannot decode this");
@@ -692,6 +723,9 @@ impl Cluster {
         if self.cut.contains(&(from, to)) || self.sessions.get(&(from.min(to), from.max(to))) != Some(&session) {
             return true;
         }
+        if let Some(liar) = self.liar.as_mut().filter(|liar| liar.node == to) {
+            liar.heard.extend(liar::decode(&bytes).map(|frame| (from, frame)));
+        }
         let (sender, from) = (from, self.slot(from));
         let Some(running) = self.members[to].running.as_mut() else {
             return true;
@@ -716,6 +750,9 @@ impl Cluster {
         match passed {
             FrameRoute::On(event) => self.handle(to, event),
             FrameRoute::Left => {}
+            FrameRoute::Faulty(_) if self.liar.as_ref().is_some_and(|liar| liar.node == sender) => {
+                self.handle(to, Event::Faulty { from });
+            }
             FrameRoute::Faulty(finding) => panic!("{from}: {finding}"),
             FrameRoute::ToAdmission(transactions) => self.forwarded(from, to, session, transactions),
         }
