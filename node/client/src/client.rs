@@ -21,14 +21,14 @@
 //! The client authenticates each node by its public key. With [`Client::for_network`], it accepts new node keys only
 //! after it has verified a proof of the membership change.
 //!
-//! The client does not verify the content of responses: values, blocks and outcomes are as the node reports them. To
-//! avoid trusting one node, request a proof with [`RequestBody::Prove`] or [`RequestBody::ProveState`] and verify it
-//! with `quipu_ledger`.
+//! Values, blocks and outcomes are as the node reports them. To avoid trusting one node, call [`Client::receipt`], or
+//! request a proof with [`RequestBody::ProveState`] and verify it with `quipu_ledger`.
 
 mod assets;
 mod connection;
 mod contacts;
 mod dial;
+mod expiry;
 mod known_network;
 mod links;
 mod paging;
@@ -38,15 +38,16 @@ mod retry;
 mod router;
 mod seed_node;
 mod throttle;
+mod verified;
 mod writer;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
-use quipu_crypto::id::{Slot, TimeMs, TransactionId};
+use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::block::Block;
 use quipu_ledger::membership;
@@ -55,12 +56,14 @@ use tokio::time::{Instant, timeout_at};
 
 pub use self::assets::{Asset, Assets, Found};
 use self::dial::Dialler;
+use self::expiry::ExpiryBasis;
 pub use self::known_network::KnownNetwork;
 pub use self::paging::{Listing, ReadError, ReadOptions};
 use self::remote_node::RemoteNode;
 use self::retry::RetryState;
 use self::router::{RequestRouter, RoutingError, instant_after, return_to_leader_later};
 pub use self::seed_node::SeedNode;
+pub use self::verified::{FailureCheck, ProofError};
 pub(crate) use self::writer::wall_time;
 pub use self::writer::{Applied, WriteError, Writer};
 use crate::protocol::{AnyRequestBody, CloseCode, Rejection, RequestBody, ResponseBody};
@@ -185,6 +188,10 @@ struct ClientInner {
     network: Option<tokio::sync::Mutex<KnownNetwork>>,
     /// Why the last attempt to follow a membership change failed.
     key_rotation_error: Mutex<Option<String>>,
+    expiry: Mutex<Option<ExpiryBasis>>,
+    /// Whether the client has warned that it trusts a node.
+    has_warned: AtomicBool,
+    failure_checks: tokio::sync::Semaphore,
 }
 
 /// A request and its routing options.
@@ -265,6 +272,9 @@ impl Client {
             router: RwLock::new(Arc::new(router)),
             network: network.map(tokio::sync::Mutex::new),
             key_rotation_error: Mutex::new(None),
+            expiry: Mutex::new(None),
+            has_warned: AtomicBool::new(false),
+            failure_checks: tokio::sync::Semaphore::new(verified::MAX_FAILURE_CHECKS),
         })))
     }
 
@@ -316,7 +326,15 @@ impl Client {
         let network = self.0.network.as_ref()?.lock().await.clone();
         if network.has_certificates() {
             let response = self.call(network.proof_request(), timeout).await.ok()?;
-            return network.verify(&response).ok().map(|certified| certified.time);
+            return match (network.verify(&response), response) {
+                (Ok(certified), _) => Some(certified.time),
+                // The node has just started, or it lies.
+                (Err(_), ResponseBody::NotCertified | ResponseBody::Proof { .. }) => {
+                    let from_any_node = self.certification(Height::ZERO, timeout.min(Duration::from_secs(1)));
+                    Some(Box::pin(from_any_node).await.ok()?.time)
+                }
+                (Err(_), _) => None,
+            };
         }
         match self.call(RequestBody::Block { height: None }, timeout).await.ok()? {
             ResponseBody::Block { block, .. } => Some(Block::decode(&block?).ok()?.header().time),

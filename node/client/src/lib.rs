@@ -11,6 +11,7 @@
 //! | Connect | [`Client::for_network`], with a [`KnownNetwork`] and [`ClientSettings`] |
 //! | Sign and submit in one call | [`Client::writer`], [`Writer::apply`] |
 //! | Sign now, submit later | [`ledger::transaction::SignedTransaction::sign`], [`Client::submit`] |
+//! | Wait until an outcome is certified, and verify it | [`Client::receipt`] |
 //! | Read a key, a block, a proof or a node's status | [`Client::call`], with a [`protocol::RequestBody`] |
 //! | List keys, or the versions of a key | [`Client::scan`], [`Client::history`] |
 //! | Pay | [`Assets::asset`], [`Writer::instruct`] |
@@ -32,6 +33,7 @@
 //! | `Ok(Rejected)`, `Ok(Unavailable)`, other errors | No node has accepted the transaction through this call. |
 //!
 //! Do not sign again after an unknown outcome. The copy would be a different transaction, and both could be applied.
+//! After a failure, call [`Client::check_failure`] first, as a [`Writer`] does.
 //!
 //! Values and outcomes are as the responding node reports them. To avoid trusting that node, request and verify a
 //! [receipt](ledger::receipt) or a [state proof](ledger::proof).
@@ -92,7 +94,7 @@ pub use quipu_genesis as genesis;
 pub use quipu_ledger as ledger;
 
 pub use self::client::{
-    Applied, Asset, Assets, Client, ClientError, ClientSettings, Endpoint, Found, KnownNetwork, Listing, ReadError,
-    ReadOptions, SeedNode, WriteError, Writer,
+    Applied, Asset, Assets, Client, ClientError, ClientSettings, Endpoint, FailureCheck, Found, KnownNetwork, Listing,
+    ProofError, ReadError, ReadOptions, SeedNode, WriteError, Writer,
 };
 pub use self::file_hash::file_hash;

@@ -19,7 +19,7 @@ use crate::error::CliError;
 use crate::output::format::with_fields;
 use crate::output::{Output, describe};
 use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::{FinalStatus, submit_until_final_with};
+use crate::rpc::submit::{FinalStatus, is_proven_failure, submit_until_final_with};
 
 /// The intent that has locked a key, if any. The key is then in doubt.
 #[derive(Clone, Copy, Debug, Default)]
@@ -114,7 +114,8 @@ pub(crate) async fn await_release(
 }
 
 /// Like [`submit_until_final_with`], and also returns the cause of a refusal. If a key is locked and `signer` has
-/// signed the transaction, waits for at most `timeout`, and continues with [`TransactionSigner::successor`].
+/// signed the transaction, waits at most `timeout` for the failure's receipt and for the lock, and continues with
+/// [`TransactionSigner::successor`].
 pub(crate) async fn submit_past_locks(
     client: &Client,
     transaction: &SignedTransaction,
@@ -125,11 +126,11 @@ pub(crate) async fn submit_past_locks(
     let (mut successor, mut backoff) = (None, Backoff::new(timeout));
     loop {
         let current = successor.as_ref().unwrap_or(transaction);
-        let status = match submit_until_final_with(client, current, timeout, is_new).await? {
+        let mut status = match submit_until_final_with(client, current, timeout, is_new).await? {
             FinalStatus::Executed(status) => status,
             other => return Ok((other, None)),
         };
-        let detail = match client.detail(&status, timeout).await {
+        let mut detail = match client.detail(&status, timeout).await {
             Ok(detail) => detail,
             // Without the cause, a record that only met a lock would count as permanently refused.
             Err(ReadError::Client(error)) if signer.is_some() => return Err(error.into()),
@@ -138,7 +139,10 @@ pub(crate) async fn submit_past_locks(
         successor = signer
             .filter(|_| detail == Some(Detail::Locked))
             .and_then(|signer| signer.successor(current));
-        if successor.is_none() || !await_release(client, &status, &transaction.body().operations, &mut backoff).await {
+        if successor.is_none()
+            || !is_proven_failure(client, &mut status, &mut detail, backoff.remaining()).await
+            || !await_release(client, &status, &transaction.body().operations, &mut backoff).await
+        {
             return Ok((FinalStatus::Executed(status), detail));
         }
     }

@@ -50,20 +50,24 @@ impl TransactionSigner {
         }
     }
 
-    /// Reads the chain's time. If it is ahead of this machine's clock, counts later lifetimes from it and returns it,
-    /// with a warning if it is far ahead. Also calls [`Self::follow_max_lifetime`].
-    pub(crate) async fn follow_time_and_lifetime(&mut self, session: &Session, output: Output) -> Option<TimeMs> {
+    /// Reads the chain's time. If it is ahead of this machine's clock, counts later lifetimes from it, with a
+    /// warning if it is far ahead. Also calls [`Self::follow_max_lifetime`].
+    pub(crate) async fn follow_time_and_lifetime(&mut self, session: &Session, output: Output) {
         let timeout = session.timeout.unwrap_or(chain_time::CHAIN_TIME_TIMEOUT);
+        self.follow_within(session, output, timeout).await;
+    }
+
+    /// Like [`Self::follow_time_and_lifetime`], but gives each lookup only `timeout`.
+    pub(crate) async fn follow_within(&mut self, session: &Session, output: Output, timeout: Duration) {
         let (ahead, ()) = tokio::join!(
-            chain_time::if_ahead(session, output),
+            tokio::time::timeout(timeout, chain_time::if_ahead(session, output)),
             self.follow_max_lifetime(session, timeout)
         );
-        self.chain_time = ahead?;
-        Some(self.chain_time)
+        self.chain_time = ahead.ok().flatten().unwrap_or_default();
     }
 
     /// Shortens a default lifetime if the network has lowered its maximum since the genesis.
-    pub(crate) async fn follow_max_lifetime(&mut self, session: &Session, timeout: Duration) {
+    async fn follow_max_lifetime(&mut self, session: &Session, timeout: Duration) {
         if self.has_default_lifetime
             && let Some(membership) = session.membership(Consistency::Local, timeout).await
         {

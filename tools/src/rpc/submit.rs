@@ -7,8 +7,10 @@
 use std::time::{Duration, Instant};
 
 use quipu_client::protocol::{ChangeRejection, Rejection, RequestBody, ResponseBody, TransactionStatus};
-use quipu_client::{Client, ClientError};
+use quipu_client::{Client, ClientError, FailureCheck};
 use quipu_ledger::display::escape_inline;
+use quipu_ledger::policy::Detail;
+use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 
@@ -61,6 +63,9 @@ pub(crate) async fn submit_until_final_with(
             return Err(unresolved_error(transaction));
         }
         match client.submit(transaction, remaining).await {
+            Ok(ResponseBody::Executed(status)) if status.id != transaction.id() => {
+                return Err(wrong_id_error(transaction));
+            }
             Ok(ResponseBody::Executed(status)) => return Ok(FinalStatus::Executed(status)),
             Ok(ResponseBody::Rejected(Rejection::Busy { .. })) => tokio::time::sleep(RETRY_DELAY).await,
             Ok(ResponseBody::Pending | ResponseBody::Unavailable(_)) => {
@@ -125,6 +130,7 @@ async fn poll_status(
     loop {
         let remaining = timeout.saturating_sub(started.elapsed());
         match client.call(request.clone(), remaining.max(RETRY_DELAY)).await? {
+            ResponseBody::Executed(status) if status.id != transaction.id() => return Err(wrong_id_error(transaction)),
             ResponseBody::Executed(status) => return Ok(FinalStatus::Executed(status)),
             ResponseBody::Never { .. } => return Ok(rejection.map_or(FinalStatus::Expired, FinalStatus::Rejected)),
             ResponseBody::Possible { .. } | ResponseBody::Unavailable(_) if remaining.is_zero() => {
@@ -133,6 +139,31 @@ async fn poll_status(
             ResponseBody::Possible { .. } | ResponseBody::Unavailable(_) => tokio::time::sleep(RETRY_DELAY).await,
             other => return Err(unexpected_response(&other)),
         }
+    }
+}
+
+/// Whether a receipt proves that a transaction has failed, so that its operations may be signed again. If the receipt
+/// shows that it was applied, corrects the node's answer.
+pub(crate) async fn is_proven_failure(
+    client: &Client,
+    status: &mut TransactionStatus,
+    detail: &mut Option<Detail>,
+    timeout: Duration,
+) -> bool {
+    let check = Box::pin(client.check_failure(status.id, timeout)).await;
+    if let FailureCheck::Applied(version) = check {
+        (status.outcome, status.version, *detail) = (Outcome::Applied, version, None);
+    }
+    check == FailureCheck::Failed
+}
+
+fn wrong_id_error(transaction: &SignedTransaction) -> CliError {
+    let id = transaction.id();
+    CliError {
+        message: format!(
+            "a node reported the outcome of another transaction than {id}, which may or may not be executed"
+        ),
+        ..unresolved_error(transaction)
     }
 }
 

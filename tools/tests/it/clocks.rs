@@ -33,11 +33,14 @@ fn a_chain_that_is_ahead_is_reported_and_takes_writes() {
     let (mut site, operations) = booted_a_day_ahead();
     // A client with the same wrong clock confirms it.
     site.variables = surroundings(site.dir());
-    site.put("poison");
+    site.quipu("tx put poison value --wait certified").expect(0);
     site.variables.clear();
     site.kill("a");
     site.start("a");
+    // The node can prove the chain's time once it has executed its blocks again.
+    site.quipu("get poison").expect(0);
 
+    crate::load::write_while(site.dir(), "client.key", 1, |written| written < 2);
     site.quipu("tx put key value --save put.tx").expect(0);
     assert_eq!(site.quipu("tx show put.tx").expect(0).json()["status"], "applied");
     fs::write(site.path("rows.csv"), "key,value\na,1\nb,2\n").unwrap();

@@ -49,6 +49,7 @@ mod import;
 mod key_files;
 mod linked;
 mod linked_verifier;
+mod lying_gateway;
 mod membership;
 mod network;
 mod operator;

@@ -117,18 +117,25 @@ impl Drop for Network {
 /// Creates what `quipu network up` would in `dir`, but with reserved ports. The command takes any free port, so another
 /// test could take that of a stopped node. A test that restarts a node therefore creates its network here.
 pub(crate) fn create(dir: &Path, nodes: u32) {
+    create_ledger(dir, "development", nodes, &[dir]);
+}
+
+/// Like [`create`]. It puts the keys into each of `key_dirs`, and reuses those that the first already has.
+pub(crate) fn create_ledger(dir: &Path, name: &str, nodes: u32, key_dirs: &[&Path]) {
     fs::create_dir_all(dir).unwrap();
     let nodes = Vec::from_iter((1..=nodes).map(|number| {
         daemon::init(dir, &format!("node{number}"));
         NodeFile::read(&dir.join(format!("node{number}/node.pub.toml"))).unwrap()
     }));
     let [administrator, client] = ["administrator.key", "client.key"].map(|file| {
-        let key = SecretKey::generate().unwrap();
-        key_file::write(&dir.join(file), &key, None).unwrap();
+        let key = key_file::read(&key_dirs[0].join(file), None).unwrap_or_else(|_| SecretKey::generate().unwrap());
+        for path in key_dirs.iter().map(|dir| dir.join(file)).filter(|path| !path.exists()) {
+            key_file::write(&path, &key, None).unwrap();
+        }
         key
     });
     let now = quipu_node::clock::wall();
-    let genesis = development::genesis("development", now, &nodes, &administrator, client.public()).unwrap();
+    let genesis = development::genesis(name, now, &nodes, &administrator, client.public()).unwrap();
     for folder in nodes.iter().map(|node| node.name.as_str()).chain([""]) {
         genesis.write(&dir.join(folder).join("genesis.toml")).unwrap();
     }

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Incarnation};
+use quipu_crypto::key::PublicKey;
 use quipu_ledger::atomic_file::{self, SyncMode, WriteOptions};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_RECEIPT_BYTES};
-use quipu_ledger::receipt::{Certification, ReceiptError, VerifiedCertification};
+use quipu_ledger::receipt::{Certification, ReceiptError, VerifiedCertification, VerifyPolicy};
 use quipu_ledger::{codec, membership};
 
 use super::contacts::apply_contacts;
@@ -43,6 +44,7 @@ pub struct KnownNetwork {
     contacts: Vec<SeedNode>,
     cache: Option<PathBuf>,
     selection: NodeSelection,
+    denied: Vec<PublicKey>,
 }
 
 /// Which nodes the client sends requests to.
@@ -103,6 +105,7 @@ impl KnownNetwork {
             contacts: Vec::new(),
             cache: None,
             selection: NodeSelection::All,
+            denied: Vec::new(),
         }
     }
 
@@ -150,6 +153,14 @@ impl KnownNetwork {
         self
     }
 
+    /// Excludes the nodes with these keys.
+    #[doc(hidden)] // For nodes, which have a deny list.
+    #[must_use]
+    pub fn denying(mut self, keys: &[PublicKey]) -> Self {
+        self.denied.extend_from_slice(keys);
+        self
+    }
+
     /// Starts from `block`, if that is a later membership block of this network.
     #[must_use]
     pub fn with_trusted_membership(mut self, block: Block) -> Self {
@@ -180,7 +191,8 @@ impl KnownNetwork {
         let seeds = self.contacts.iter().filter(is_seed);
         let seeds = seeds.map(|contact| RemoteNode::new(contact.endpoint(), Vec::new()));
         let members = listed.iter().filter(is_selected).map(Into::into).collect();
-        seeds.chain(apply_contacts(members, &self.contacts)).collect()
+        let nodes = seeds.chain(apply_contacts(members, &self.contacts));
+        nodes.filter(|node| !self.denied.contains(&node.endpoint.key)).collect()
     }
 
     /// The request for a proof of the newest certified block, starting from the known membership.
@@ -188,8 +200,28 @@ impl KnownNetwork {
         RequestBody::Prove {
             id: MEMBERSHIP_PROOF,
             newest: true,
-            since: self.trusted_checkpoint().map(|(height, _)| height),
+            since: self.trusted_height(),
         }
+    }
+
+    /// The height from which a proof must start. `None` for the genesis.
+    pub(super) fn trusted_height(&self) -> Option<Height> {
+        self.trusted_checkpoint().map(|(height, _)| height)
+    }
+
+    /// The genesis and the policy with which to verify `proof`.
+    pub(super) fn trust_for(&self, proof: &Certification) -> Result<(&Block, VerifyPolicy), InvalidProofReason> {
+        let (trust, not_before) = (self.trusted_checkpoint(), None);
+        // A proof from the genesis would rely on keys that have since been replaced, perhaps because they leaked.
+        if trust.is_some() && proof.since.is_none() {
+            return Err(InvalidProofReason::WrongStart);
+        }
+        Ok((&self.genesis, VerifyPolicy { trust, not_before }))
+    }
+
+    /// The limit on a transaction's lifetime in the known membership.
+    pub(super) fn max_lifetime_ms(&self) -> Option<u64> {
+        Some(self.membership.membership()?.parameters.max_lifetime_ms)
     }
 
     fn trusted_checkpoint(&self) -> Option<(Height, Hash)> {
@@ -204,12 +236,9 @@ impl KnownNetwork {
         };
         let proof: Certification = codec::decode(receipt, MAX_RECEIPT_BYTES)
             .map_err(|error| self.invalid_proof(InvalidProofReason::Decode(error)))?;
-        // A proof from the genesis would rely on keys that have since been replaced, perhaps because they leaked.
-        if self.trusted_checkpoint().is_some() && proof.since.is_none() {
-            return Err(self.invalid_proof(InvalidProofReason::WrongStart));
-        }
+        let (genesis, policy) = self.trust_for(&proof).map_err(|fault| self.invalid_proof(fault))?;
         proof
-            .verify(&self.genesis, self.trusted_checkpoint())
+            .verify(genesis, policy.trust)
             .map_err(|error| self.invalid_proof(InvalidProofReason::Verify(error)))
     }
 

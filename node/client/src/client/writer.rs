@@ -12,12 +12,10 @@ use quipu_ledger::policy::{Detail, Name, Owner};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
+use super::expiry::LIFETIME_MS;
 use crate::backoff::Backoff;
 use crate::protocol::{Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable};
-use crate::{Asset, Client, ClientError, ReadError};
-
-/// How long a transaction stays valid, unless the network's limit is lower.
-const LIFETIME_MS: u64 = 60_000;
+use crate::{Asset, Client, ClientError, FailureCheck, ReadError};
 
 /// A client together with the member's key that signs its transactions.
 #[derive(Clone, Debug)]
@@ -40,7 +38,17 @@ pub struct Applied {
     pub repeated: bool,
 }
 
-/// Why a [`Writer`] could not report its operations as applied.
+impl Applied {
+    pub(crate) const fn new(id: TransactionId, version: Version) -> Self {
+        Self {
+            id: Some(id),
+            version,
+            repeated: false,
+        }
+    }
+}
+
+/// Why a [`Writer`] could not report its operations as applied. A failure or a rejection is as a node reports it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WriteError {
@@ -121,7 +129,7 @@ impl Writer {
     ///
     /// If they contain instructions, and one earlier transaction has applied all their puts and deletes, the call
     /// succeeds with that transaction. While an intent has locked one of their keys, it signs them again, until the
-    /// timeout.
+    /// timeout, but each time only after [`Client::check_failure`].
     ///
     /// # Errors
     /// [`WriteError`].
@@ -129,10 +137,17 @@ impl Writer {
         let mut backoff = Backoff::new(self.timeout);
         loop {
             match self.apply_once(operations).await {
-                Err(WriteError::Failed {
-                    detail: Some(Detail::Locked),
-                    ..
-                }) if backoff.wait().await => {}
+                Err(
+                    error @ WriteError::Failed {
+                        id,
+                        detail: Some(Detail::Locked),
+                        ..
+                    },
+                ) => match self.client.check_failure(id, backoff.remaining()).await {
+                    FailureCheck::Failed if backoff.wait().await => {}
+                    FailureCheck::Applied(version) => return Ok(Applied::new(id, version)),
+                    FailureCheck::Failed | FailureCheck::Unproven => return Err(error),
+                },
                 result => return result,
             }
         }
@@ -142,11 +157,7 @@ impl Writer {
     pub(crate) async fn apply_once(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
         let status = self.execute(operations).await?;
         let Outcome::Failed(reason) = status.outcome else {
-            return Ok(Applied {
-                id: Some(status.id),
-                version: status.version,
-                repeated: false,
-            });
+            return Ok(Applied::new(status.id, status.version));
         };
         // Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
         if let Reason::RequirementFailed { .. } = reason
@@ -168,8 +179,20 @@ impl Writer {
         })
     }
 
-    /// Signs and submits. If a node rejects the expiry, no node has accepted the transaction, so signing again is safe.
+    /// Signs and submits.
     async fn execute(&self, operations: &[Operation]) -> Result<TransactionStatus, WriteError> {
+        let Some(expires_at) = self.client.verified_expiry(self.timeout).await else {
+            return Box::pin(self.execute_trusting(operations)).await;
+        };
+        let result = self.submit(operations, expires_at).await;
+        if let Err(WriteError::Rejected(Rejection::Expired { .. } | Rejection::ExpiryTooFar { .. })) = result {
+            Box::pin(self.client.on_expiry_rejected(self.timeout)).await;
+        }
+        result
+    }
+
+    /// For a client that cannot verify anything: believes a node that rejects the expiry, and signs again.
+    async fn execute_trusting(&self, operations: &[Operation]) -> Result<TransactionStatus, WriteError> {
         let mut start = wall_time().get();
         let mut expires_at = start.saturating_add(LIFETIME_MS);
         // The chain's time can be ahead, and the network's limit can be lower: each needs one correction.
@@ -183,6 +206,7 @@ impl Writer {
                 }
                 result => return result,
             }
+            self.client.warn_of_trust();
         }
         self.submit(operations, TimeMs(expires_at)).await
     }
@@ -200,7 +224,7 @@ impl Writer {
         let signed = SignedTransaction::sign(body, &self.key);
         let signed = signed.map_err(|error| WriteError::Unsigned(error.to_string()))?;
         match self.client.submit(&signed, self.timeout).await {
-            Ok(ResponseBody::Executed(status)) => Ok(status),
+            Ok(ResponseBody::Executed(status)) if status.id == signed.id() => Ok(status),
             Ok(ResponseBody::Rejected(rejection)) => Err(rejection.into()),
             Ok(ResponseBody::Unavailable(cause)) => Err(ReadError::from(cause).into()),
             Ok(_) | Err(ClientError::Unresolved { .. }) => Err(WriteError::Unsettled(signed)),

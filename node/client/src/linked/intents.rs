@@ -42,7 +42,7 @@ pub struct IntentRun<'r> {
     id: IntentId,
     progress: IntentProgress,
     views: BTreeMap<NetworkId, View>,
-    decided_at: Height,
+    pub(super) decided_at: Height,
     /// Why the last round did not do all its work.
     failure: Option<LinkedError>,
     /// Whether this run has sent a step to any ledger.

@@ -7,16 +7,18 @@ use quipu_crypto::id::{Height, NetworkId, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::Genesis;
 use quipu_ledger::codec::DecodeError;
-use quipu_ledger::intent::{DecisionRecord, IntentId, OPEN_PREFIX, SignedIntent, StatusRecord, decode_lock, lock_key};
+use quipu_ledger::intent::{
+    Decision, DecisionRecord, IntentId, OPEN_PREFIX, SignedIntent, StatusRecord, decode_lock, lock_key,
+};
 use quipu_ledger::link::{CONTACT_PREFIX, Contact, Link};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::shard::{Ring, ShardRecord};
 use quipu_ledger::state::StateKey;
-use quipu_ledger::system::system_namespace;
+use quipu_ledger::system::{system_key, system_namespace};
 
 use super::LinkedError;
 use crate::protocol::{ChainGovernance, Entry};
-use crate::{Applied, Client, ReadError, ReadOptions, Writer};
+use crate::{Applied, Client, ProofError, ReadError, ReadOptions, Writer};
 
 /// A connection to one ledger, with the member's key that signs for it. It is cheap to clone.
 #[derive(Clone, Debug)]
@@ -130,6 +132,16 @@ impl Ledger {
     /// [`LinkedError::Read`].
     pub async fn decision(&self, id: IntentId) -> Result<Option<DecisionRecord>, LinkedError> {
         self.value(&DecisionRecord::key(id), DecisionRecord::decode).await
+    }
+
+    /// Like [`Self::decision`], but waits for a state proof and verifies it. `at` is the height of the decision.
+    ///
+    /// # Errors
+    /// [`ProofError`].
+    pub async fn proven_decision(&self, id: IntentId, at: Height) -> Result<Decision, ProofError> {
+        let key = system_key(&DecisionRecord::key(id));
+        let record = DecisionRecord::decode(&self.client.proven_record(key, Some(at), self.timeout).await?);
+        Ok(record.map_err(|error| ProofError::Invalid(error.to_string()))?.decision)
     }
 
     /// The transaction that recorded that decision. Its receipt is the receipt of the decision.

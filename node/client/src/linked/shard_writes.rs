@@ -10,7 +10,7 @@ use quipu_ledger::shard::{Bucket, stored_key};
 
 use super::{Ledger, LinkedError, Phase, Shards};
 use crate::client::wall_time;
-use crate::{Applied, WriteError};
+use crate::{Applied, FailureCheck, ProofError, WriteError};
 
 /// The deadline of an intent that spans shards. If its client dies, a relayer commits it earlier, or aborts it then.
 const INTENT_LIFETIME_MS: u64 = 60_000;
@@ -23,6 +23,14 @@ pub enum Written {
     Transaction(Ledger, Applied),
     /// By an intent that this shard has decided, and that every shard has committed.
     Intent(Ledger, IntentId),
+}
+
+/// The result of signing operations once. After an error they have provably had no effect, and its cause may pass.
+type Attempt = Result<Written, LinkedError>;
+
+/// Whether a key was locked or its bucket was moving.
+const fn is_temporary(error: &LinkedError) -> bool {
+    matches!(error.detail(), Some(Detail::Locked | Detail::WrongShard))
 }
 
 impl Shards {
@@ -54,43 +62,71 @@ impl Shards {
         Ok(groups)
     }
 
-    /// Applies `operations` atomically. While a key is locked or its bucket is moving, it signs them again.
+    /// Applies `operations` atomically. While a key is locked or its bucket is moving, it signs them again, each time
+    /// after a proof that they have failed.
     ///
     /// # Errors
     /// After [`LinkedError::InDoubt`] or [`WriteError::Unsettled`], the operations may still be applied. Any other
-    /// error means that they had no effect.
+    /// error means that they had no effect, as a node reports it.
     pub async fn apply(&self, operations: &[Operation]) -> Result<Written, LinkedError> {
         let mut backoff = self.begin().await;
         loop {
             let groups = self.split(operations)?;
-            let error = match self.apply_groups(groups).await {
+            match self.apply_groups(groups).await? {
                 Ok(written) => return Ok(written),
-                Err(error) => error,
-            };
-            match error.detail() {
-                Some(Detail::WrongShard) => self.correct(&mut backoff).await?,
-                Some(Detail::Locked) if backoff.wait().await => {}
-                _ => return Err(error),
+                Err(error) if error.detail() == Some(Detail::WrongShard) => {
+                    self.correct(&mut backoff).await?;
+                }
+                Err(_) if backoff.wait().await => {}
+                Err(error) => return Err(error),
             }
         }
     }
 
-    async fn apply_groups(&self, groups: Vec<(NetworkId, Vec<Operation>)>) -> Result<Written, LinkedError> {
+    async fn apply_groups(&self, groups: Vec<(NetworkId, Vec<Operation>)>) -> Result<Attempt, LinkedError> {
         let home = groups
             .first()
             .map_or_else(|| self.ledgers.first().network(), |(network, _)| *network);
         let home = self.ledgers.get(home).await?;
-        if let [(_, operations)] = groups.as_slice() {
-            let applied = home.submit(operations).await?;
-            return Ok(Written::Transaction(home, applied));
-        }
+        let [(_, operations)] = groups.as_slice() else {
+            return self.apply_as_intent(home, groups).await;
+        };
+        let applied = match home.submit(operations).await {
+            Err(error @ LinkedError::Write(_, WriteError::Failed { id, .. })) if is_temporary(&error) => {
+                match home.client.check_failure(id, home.timeout).await {
+                    FailureCheck::Failed => return Ok(Err(error)),
+                    FailureCheck::Applied(version) => Applied::new(id, version),
+                    FailureCheck::Unproven => return Err(error),
+                }
+            }
+            result => result?,
+        };
+        Ok(Ok(Written::Transaction(home, applied)))
+    }
+
+    async fn apply_as_intent(
+        &self,
+        home: Ledger,
+        groups: Vec<(NetworkId, Vec<Operation>)>,
+    ) -> Result<Attempt, LinkedError> {
         let signed = self.sign_intent(&home, groups).await?;
         let (id, mut run) = (signed.intent.id(), self.ledgers.relay(&signed));
         run.run(Phase::Finished, home.timeout).await?;
-        match run.progress().decision {
-            Some(Decision::Commit) => Ok(Written::Intent(home, id)),
-            _ => Err(LinkedError::Aborted(id, run.refusal().and_then(|(_, detail)| detail))),
+        if run.progress().decision == Some(Decision::Commit) {
+            return Ok(Ok(Written::Intent(home, id)));
         }
+        let error = LinkedError::Aborted(id, run.refusal().and_then(|(_, detail)| detail));
+        if !is_temporary(&error) {
+            return Err(error);
+        }
+        match home.proven_decision(id, run.decided_at).await {
+            Ok(Decision::Abort) => {}
+            Err(ProofError::Unsupported) => home.client.warn_of_trust(),
+            // The nodes that reported an abort cannot be believed about the end of the intent either.
+            Ok(Decision::Commit) => return Err(LinkedError::InDoubt(id, None)),
+            Err(_) => return Err(error),
+        }
+        Ok(Err(error))
     }
 
     async fn sign_intent(

@@ -9,8 +9,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
+use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Detail;
+use quipu_ledger::state::StateKey;
 use serde_json::{Value, json};
 
 use self::payments::{ColumnArgs, PaymentFile, PaymentRow};
@@ -22,7 +24,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
 use crate::records::{RecordFileArgs, RecordInput};
-use crate::session::Session;
+use crate::session::{READ_TIMEOUT, Session};
 
 /// The error message lists at most this many refused rows.
 const MAX_LISTED_REFUSALS: usize = 100;
@@ -79,10 +81,25 @@ impl Import {
                 output.done(&json, &text, &text)?;
                 return Err(failure.hint("run the same command again: it continues the import, and pays no row twice"));
             }
-            let certification = self.wait.wait_for_all(&session, global).await?;
+            let mut certification = self.wait.wait_for_all(&session, global, summary.highest).await?;
+            // No receipt shows a payment that an earlier run has made.
+            if let Some(prepared) = rows
+                .last()
+                .map(|row| &row.prepared)
+                .filter(|_| summary.already == count)
+            {
+                let key = StateKey::new(&self.namespace, &codec::encode(&prepared.id));
+                let proof = session
+                    .client
+                    .proven_record(key, None, global.timeout.unwrap_or(READ_TIMEOUT));
+                let is_paid =
+                    |value: Vec<u8>| codec::decode(&value, value.len()).is_ok_and(|made| prepared.is_repeat_of(&made));
+                certification.require(proof, is_paid).await;
+            }
             output.done(&certification.add_to(json), certification.text(text.clone()), text)?;
-            check_refusals(summary)?;
-            certification.check()
+            self.wait.note_unverified(output);
+            certification.check()?;
+            check_refusals(summary)
         })
     }
 }

@@ -126,7 +126,7 @@ impl<'s> Plan<'s> {
     ) -> Result<(), CliError> {
         let operations = self.operations()?;
         let executed = sending.execute(self.context.session, global, output, &operations, claims);
-        let executed = executed.await.map_err(|failure| self.with_retry_hint(failure))?;
+        let mut executed = executed.await.map_err(|failure| self.with_retry_hint(failure))?;
         let (status, sent) = (&executed.status, executed.claimed.operations.as_slice());
         let Some(index) = describe::failed_operation(status.outcome) else {
             if status.outcome != Outcome::Applied || self.has_no_instruction() {
@@ -148,6 +148,9 @@ impl<'s> Plan<'s> {
         let repeat = repeat::find(&mut self.context, &instructions_of(&self.steps), &writes).await;
         match repeat.map_err(|failure| self.with_retry_hint(failure))? {
             Some(repeat) => {
+                repeat
+                    .verify(self.context.session, status, &mut executed.certification)
+                    .await;
                 let (json, first_line, rest) = repeat.report(Some(&self.context.membership));
                 self.print(
                     &executed,
@@ -156,6 +159,7 @@ impl<'s> Plan<'s> {
                     output,
                 )
             }
+            None if executed.certification.check().is_err() => executed.report(output),
             None => self.report_refusal(&executed, index, output).await,
         }
     }

@@ -6,20 +6,21 @@ use std::time::Duration;
 
 use quipu_client::Client;
 use quipu_client::linked::{Backoff, Ledger, Shards};
-use quipu_client::protocol::Consistency;
+use quipu_client::protocol::{Consistency, TransactionStatus};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::transaction::SignedTransaction;
 use tokio::sync::Mutex;
 
+use super::wait::keep_highest;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::rpc::locks::{LockHolder, submit_past_locks};
 use crate::rpc::refusal;
 use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::FinalStatus;
+use crate::rpc::submit::{FinalStatus, is_proven_failure};
 use crate::session::Session;
 
 /// A transaction whose status is final.
@@ -34,12 +35,14 @@ pub(super) struct Finished {
 
 /// Signs the records of an import for the shards that serve their keys.
 pub(super) struct ShardRouter {
-    shards: Shards,
+    pub(super) shards: Shards,
     global: GlobalArgs,
     output: Output,
     lifetime: Option<Duration>,
     /// The shards that have been used. Each has its own maximum lifetime and its own time.
     signers: Mutex<BTreeMap<NetworkId, Arc<(Ledger, TransactionSigner)>>>,
+    /// The executed transaction with the highest position in the chain of each shard.
+    highest: Mutex<BTreeMap<NetworkId, Option<TransactionStatus>>>,
 }
 
 /// Sends a transaction until its status is final, and finds out why a policy refused it. With a `signer`, it waits for
@@ -78,18 +81,23 @@ impl ShardRouter {
             output,
             lifetime,
             signers: Mutex::default(),
+            highest: Mutex::default(),
         }
     }
 
-    /// The shards to which anything was sent.
-    pub(super) async fn used(&self) -> Vec<Ledger> {
-        let mut used = Vec::from_iter(self.signers.lock().await.values().map(|used| used.0.clone()));
-        used.sort_by(|left, right| left.name.cmp(&right.name));
+    /// The shards to which anything was sent, each with the highest transaction that it executed.
+    pub(super) async fn used(&self) -> Vec<(Ledger, Option<TransactionStatus>)> {
+        let (signers, highest) = (self.signers.lock().await, self.highest.lock().await);
+        let used = signers
+            .iter()
+            .map(|(network, used)| (used.0.clone(), highest.get(network).copied().flatten()));
+        let mut used = Vec::from_iter(used);
+        used.sort_by(|(left, _), (right, _)| left.name.cmp(&right.name));
         used
     }
 
-    /// Like [`finish`], for operations on one plain key. They are signed again only after a shard has refused them, so
-    /// at most one of their transactions is applied.
+    /// Like [`finish`], for operations on one plain key. They are signed again only after a receipt shows a failure,
+    /// so at most one of their transactions is applied.
     pub(super) async fn finish(&self, operations: &[Operation], timeout: Duration) -> Result<Finished, CliError> {
         let (key, mut backoff) = (
             operations.first().map(Operation::key).unwrap_or_default(),
@@ -102,8 +110,14 @@ impl ShardRouter {
             let used = self.signer(network).await?;
             let (ledger, signer) = used.as_ref();
             let transaction = signer.sign(stored, Vec::new())?;
-            let finished = finish(&ledger.client, &transaction, Some(signer), timeout, true).await?;
-            if finished.detail != Some(Detail::WrongShard) {
+            let mut finished = finish(&ledger.client, &transaction, Some(signer), timeout, true).await?;
+            let FinalStatus::Executed(status) = &mut finished.status else {
+                return Ok(finished);
+            };
+            if finished.detail != Some(Detail::WrongShard)
+                || !is_proven_failure(&ledger.client, status, &mut finished.detail, timeout).await
+            {
+                keep_highest(self.highest.lock().await.entry(network).or_default(), *status);
                 return Ok(finished);
             }
             self.shards.correct(&mut backoff).await?;

@@ -148,8 +148,8 @@ impl Import {
             };
             let (summary, result) = submitter.run(source).await;
             let certification = match router {
-                Some(router) => self.wait.wait_for_shards(&router.used().await, global).await?,
-                None => Certifications::Ledger(self.wait.wait_for_all(&session, global).await?),
+                Some(router) => self.wait.wait_for_shards(&router, global).await?,
+                None => Certifications::Ledger(self.wait.wait_for_all(&session, global, summary.highest).await?),
             };
             Ok((summary, result, certification))
         })?;
@@ -158,12 +158,13 @@ impl Import {
             certification.text(summary.text()),
             summary.text(),
         )?;
+        self.wait.note_unverified(output);
         result.map_err(|failure| match certification {
             Certifications::Ledger(_) => self.add_resume_hint(failure),
             Certifications::Shards(_) => add_repeat_hint(failure),
         })?;
-        summary.check()?;
-        certification.check()
+        certification.check()?;
+        summary.check()
     }
 
     /// The router for a sharded namespace. Fails if the options or the input rule that out.

@@ -25,6 +25,7 @@ use tokio::task::JoinSet;
 use super::delivery::{Finished, ShardRouter, finish};
 use super::key_order::{KeyOrderQueue, Ticket};
 use super::signed_file::SignedFileWriter;
+use super::wait::keep_highest;
 use crate::error::{CliError, ExitKind};
 use crate::output::describe;
 use crate::output::format::with_fields;
@@ -75,6 +76,8 @@ pub(super) struct BulkSummary {
     pub(super) details: BTreeMap<&'static str, u64>,
     /// The cause of the first refusal by a policy.
     pub(super) first_detail: Option<Detail>,
+    /// The executed transaction with the highest position in the chain.
+    pub(super) highest: Option<TransactionStatus>,
     pub(super) last: Option<TransactionStatus>,
     /// The cause if a policy refused `last`.
     pub(super) last_detail: Option<Detail>,
@@ -275,6 +278,7 @@ impl BulkRun<'_> {
         let (counter, reason) = match &finished.status {
             FinalStatus::Executed(status) => {
                 (summary.last, summary.last_detail) = (Some(*status), finished.detail);
+                keep_highest(&mut summary.highest, *status);
                 summary.last_is_repeat = finished.is_repeat;
                 match status.outcome {
                     _ if finished.is_repeat => (&mut summary.already_executed, None),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quipu_client::linked::Backoff;
-use quipu_client::protocol::{Rejection, TransactionStatus};
+use quipu_client::protocol::{Rejection, RequestBody, TransactionStatus};
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
@@ -29,7 +29,7 @@ use crate::rpc::claims::{ClaimArgs, Claimed};
 use crate::rpc::locks::{self, LockHolder};
 use crate::rpc::shards::with_shard;
 use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::{FinalStatus, submit_until_final_with};
+use crate::rpc::submit::{FinalStatus, is_proven_failure, submit_until_final_with};
 use crate::rpc::{chain_time, refusal};
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
@@ -133,12 +133,12 @@ impl SendArgs {
         operations: &[Operation],
         claims: Option<&ClaimArgs>,
     ) -> Result<Executed, CliError> {
-        let draft = self.draft(session, global, operations, claims).await?;
+        let draft = self.draft(session, global, output, operations, claims).await?;
         self.execute_draft(session, global, output, draft, claims).await
     }
 
-    /// Sends the transaction. Signs a new one if it fails at a lock, and once if its claims were wrong. That is safe,
-    /// because it has then failed permanently.
+    /// Sends the transaction. Signs a new one if it fails at a lock, and once if its claims were wrong, but only after
+    /// a receipt has proven the failure.
     async fn execute_draft(
         &self,
         session: &Session,
@@ -151,7 +151,7 @@ impl SendArgs {
         let mut backoff = Backoff::new(global.timeout.unwrap_or(SUBMIT_TIMEOUT));
         let (mut may_claim_again, mut has_waited) = (claims.is_some(), false);
         let mut executed = loop {
-            let (status, claimed) = self.send(session, global, output, draft).await?;
+            let (status, claimed) = self.send(session, global, draft).await?;
             let mut executed = Executed {
                 status,
                 detail: refusal::read_detail(client, &status, read_timeout).await,
@@ -160,26 +160,39 @@ impl SendArgs {
                 holder: LockHolder::default(),
                 shard: None,
             };
-            let sent = &executed.claimed.operations;
             if executed.detail == Some(Detail::Locked) {
                 if !std::mem::replace(&mut has_waited, true) {
                     output.note("waiting for an intent that has locked a key");
                 }
-                if !locks::await_release(client, &status, sent, &mut backoff).await {
+                let has_failed = executed.is_proven_failure(session, backoff.remaining()).await;
+                let sent = &executed.claimed.operations;
+                if !has_failed || !locks::await_release(client, &status, sent, &mut backoff).await {
                     executed.holder = LockHolder::of_failure(client, &status, sent, read_timeout).await;
                     break executed;
                 }
-            } else if !(executed.has_wrong_claims() && std::mem::take(&mut may_claim_again)) {
+            } else if !(executed.has_wrong_claims()
+                && std::mem::take(&mut may_claim_again)
+                && executed.is_proven_failure(session, read_timeout).await)
+            {
                 break executed;
             }
             self.remove_saved()?;
-            let given = sent.get(executed.claimed.added..).unwrap_or_default();
-            draft = self.draft(session, global, given, claims).await?;
+            let given = executed
+                .claimed
+                .operations
+                .get(executed.claimed.added..)
+                .unwrap_or_default();
+            draft = self.draft(session, global, output, given, claims).await?;
         };
+        let reported = executed.status;
         executed.certification = self
             .wait
-            .wait_for_block(session, global, executed.status.version.height)
-            .await?;
+            .wait_for_transaction(session, global, &mut executed.status)
+            .await;
+        if executed.status != reported {
+            output.note("warning: a node's answer differed from the verified receipt, which is reported here");
+            executed.detail = None;
+        }
         Ok(executed)
     }
 
@@ -240,11 +253,12 @@ impl SendArgs {
         Ok(())
     }
 
-    /// Looks up the network's maximum lifetime, and the keys to claim.
+    /// Looks up the chain's time, the network's maximum lifetime, and the keys to claim.
     async fn draft(
         &self,
         session: &Session,
         global: &GlobalArgs,
+        output: Output,
         operations: &[Operation],
         claims: Option<&ClaimArgs>,
     ) -> Result<Draft, CliError> {
@@ -261,7 +275,7 @@ impl SendArgs {
                 added => added,
             }
         };
-        let ((), claimed) = tokio::join!(signer.follow_max_lifetime(session, lookup_timeout), add_claims);
+        let ((), claimed) = tokio::join!(signer.follow_within(session, output, lookup_timeout), add_claims);
         Ok(Draft {
             signer,
             claimed: claimed?,
@@ -271,32 +285,32 @@ impl SendArgs {
 
     /// Signs, saves and sends the transaction.
     ///
-    /// It is signed a second time only if the first can never be executed, because a certified block is past its
-    /// expiry. A transaction that is rejected for expiring too far ahead becomes valid later, so signing it again could
-    /// apply the operations twice. To avoid that rejection, the maximum lifetime is looked up before signing.
+    /// It is not signed again after a rejection, because no proof shows that the node has not passed it on.
     async fn send(
         &self,
         session: &Session,
         global: &GlobalArgs,
-        output: Output,
         draft: Draft,
     ) -> Result<(TransactionStatus, Claimed), CliError> {
-        let (mut signer, claimed) = (draft.signer, draft.claimed);
-        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        let remaining = timeout.saturating_sub(draft.started.elapsed());
-        let send = async |signer: &TransactionSigner| {
-            let transaction = self.sign(session, signer, &claimed.operations)?;
-            let final_status = submit_until_final_with(&session.client, &transaction, remaining, true).await?;
-            Ok::<_, CliError>((transaction, final_status))
-        };
-        let (mut transaction, mut final_status) = send(&signer).await?;
-        let expires_at = transaction.body().expires_at;
-        if matches!(final_status, FinalStatus::Rejected(Rejection::Expired { .. }))
-            && clock::wall() < expires_at
-            && signer.follow_time_and_lifetime(session, output).await >= Some(expires_at)
+        let Draft {
+            signer,
+            claimed,
+            started,
+        } = draft;
+        let remaining = global
+            .timeout
+            .unwrap_or(SUBMIT_TIMEOUT)
+            .saturating_sub(started.elapsed());
+        let transaction = self.sign(session, &signer, &claimed.operations)?;
+        let final_status = submit_until_final_with(&session.client, &transaction, remaining, true).await?;
+        if let FinalStatus::Rejected(Rejection::Expired { .. }) = final_status
+            && let Some(time) = session.client.chain_time(lookup_timeout(remaining)).await
         {
-            self.remove_saved()?;
-            (transaction, final_status) = send(&signer).await?;
+            // An idle leader adds a block to answer this, which gives the next command a recent time.
+            let (id, expires_at) = (transaction.id(), Some(time.next()));
+            let _best_effort = session
+                .call(RequestBody::Lookup { id, expires_at }, lookup_timeout(remaining))
+                .await;
         }
         match final_status {
             FinalStatus::Executed(status) => Ok((status, claimed)),
@@ -314,8 +328,7 @@ impl SendArgs {
 }
 
 impl Executed {
-    /// Prints the outcome. Fails with exit code 6 if the transaction failed, and with code 5 if its certificate is
-    /// late.
+    /// Prints the outcome. Fails like [`CertificationStatus::check`], or with exit code 6 if the transaction failed.
     pub(crate) fn report(&self, output: Output) -> Result<(), CliError> {
         let (status, Claimed { operations, added }) = (&self.status, &self.claimed);
         let mut json = with_shard(with_detail(status_json(status), self.detail), self.shard.as_deref());
@@ -329,6 +342,7 @@ impl Executed {
             self.certification.text(text),
             status_sentence(status),
         )?;
+        self.certification.check()?;
         refusal::require_applied(status, self.detail, operations).map_err(|mut failure| {
             if let Some(given) = self.failed_index().and_then(|index| index.checked_sub(*added))
                 && *added > 0
@@ -338,8 +352,11 @@ impl Executed {
             }
             failure.message.push_str(&self.holder.suffix());
             failure
-        })?;
-        self.certification.check()
+        })
+    }
+
+    async fn is_proven_failure(&mut self, session: &Session, timeout: Duration) -> bool {
+        is_proven_failure(&session.client, &mut self.status, &mut self.detail, timeout).await
     }
 
     fn failed_index(&self) -> Option<usize> {

@@ -97,10 +97,11 @@ impl Submit {
             Some(put) => Some(Repeat::of_put(session, put, global.timeout.unwrap_or(READ_TIMEOUT)).await),
             None => None,
         };
-        let certification = self.wait.wait_for_all(session, global).await?;
+        let mut certification = self.wait.wait_for_all(session, global, summary.highest).await?;
         // This clears the progress bar.
         drop(submitter);
-        if let Some(repeat) = repeat {
+        if let (Some(repeat), Some(refused)) = (repeat, summary.last) {
+            repeat.verify(session, &refused, &mut certification).await;
             let (json, first_line, rest) = repeat.report(None);
             let text = certification.text(first_line) + &rest;
             output.done(&certification.add_to(json), text, "the instructions were made")?;
@@ -117,22 +118,23 @@ impl Submit {
                 text += &instructions::lines(operations, Some(status.outcome));
             }
             output.done(&certification.add_to(json), text, status_sentence(&status))?;
-            require_applied(&status, summary.last_detail, operations)?;
-            return certification.check();
+            certification.check()?;
+            return require_applied(&status, summary.last_detail, operations);
         }
         output.done(
             &certification.add_to(summary.json()),
             certification.text(summary.text()),
             summary.text(),
         )?;
+        self.wait.note_unverified(output);
         result.map_err(|failure| {
             let file = self.file.display();
             failure.hint(format!(
                 "send the file again with `quipu tx submit {file}`; no transaction is executed twice"
             ))
         })?;
-        summary.check()?;
-        certification.check()
+        certification.check()?;
+        summary.check()
     }
 }
 

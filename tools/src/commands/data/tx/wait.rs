@@ -2,27 +2,34 @@
 //!
 //! A committed transaction is reported as committed even if its certificate does not arrive in time.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quipu_client::linked::Ledger;
-use quipu_client::protocol::{RequestBody, ResponseBody};
+use quipu_client::ProofError;
+use quipu_client::linked::{Ledger, Shards};
+use quipu_client::protocol::{RequestBody, TransactionStatus};
 use quipu_crypto::id::Height;
+use quipu_ledger::link::Link;
+use quipu_ledger::receipt::VerifiedCertification;
+use quipu_ledger::system::system_key;
 use serde_json::{Value, json};
 
+use super::delivery::ShardRouter;
+use super::status_sentence;
 use super::submit::current_executed_height;
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
+use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::rpc::recoveries;
-use crate::session::{READ_TIMEOUT, Session, unexpected_response};
+use crate::session::{READ_TIMEOUT, Session};
 
 /// The confirmation level to wait for.
 #[derive(Args, Clone, Copy, Debug)]
 pub(crate) struct WaitArgs {
-    /// The confirmation level to wait for. With `certified`, any copy of the ledger that has the certificate can prove
-    /// the transaction. Exits with code 5 if it is committed but no certificate arrives within --timeout (default:
-    /// 10s).
+    /// The confirmation level to wait for. With `certified`, the command verifies the transaction's receipt, and so
+    /// trusts no single node. Exits with code 5 if no receipt arrives within --timeout (default: 10s), and with code 3
+    /// if only invalid ones do.
     #[arg(long = "wait", value_enum, value_name = "LEVEL", default_value_t)]
     level: ConfirmationLevel,
 }
@@ -33,12 +40,12 @@ enum ConfirmationLevel {
     /// Stored on disk by a majority, and executed.
     #[default]
     Committed,
-    /// Covered by a certificate signed by a majority.
+    /// Proven by a receipt that a majority has signed.
     Certified,
 }
 
 /// The result of waiting for a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CertificationStatus {
     /// Certification was not requested.
     NotRequested,
@@ -49,8 +56,10 @@ pub(crate) enum CertificationStatus {
         /// that recovery.
         recovered: Option<Height>,
     },
-    /// This height is committed, but was not certified in time.
-    TimedOut(Height),
+    /// A node reports a commit, at this height if that is known, but no proof arrived in time.
+    TimedOut(Option<Height>),
+    /// A node has sent an invalid proof or a false answer, which the text describes.
+    Invalid(String),
 }
 
 /// The result of waiting for the certificates of an import.
@@ -71,63 +80,101 @@ impl WaitArgs {
             .map_err(|failure| failure.hint("omit --wait"))
     }
 
-    /// Waits until the executed block at `height` reaches the requested level.
-    pub(crate) async fn wait_for_block(
+    pub(super) fn is_certified(self) -> bool {
+        self.level == ConfirmationLevel::Certified
+    }
+
+    /// Waits until an executed transaction reaches the requested level. If its receipt differs from the node's answer,
+    /// corrects `status`.
+    pub(super) async fn wait_for_transaction(
         self,
         session: &Session,
         global: &GlobalArgs,
-        height: Height,
-    ) -> Result<CertificationStatus, CliError> {
-        if self.level == ConfirmationLevel::Committed {
-            return Ok(CertificationStatus::NotRequested);
+        status: &mut TransactionStatus,
+    ) -> CertificationStatus {
+        if !self.is_certified() {
+            return CertificationStatus::NotRequested;
         }
-        let (started, timeout) = (Instant::now(), global.timeout.unwrap_or(READ_TIMEOUT));
-        loop {
-            let remaining = timeout.saturating_sub(started.elapsed());
-            if remaining.is_zero() {
-                return Ok(CertificationStatus::TimedOut(height));
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        match session.client.receipt(status.id, timeout).await {
+            Ok(receipt) => {
+                (status.outcome, status.version) = (receipt.outcome, receipt.version);
+                certified(session, &receipt.certified, timeout).await
             }
-            match session.call(RequestBody::AwaitCertified { height }, remaining).await {
-                Ok(ResponseBody::Certified { height: newest }) if newest >= height => {
-                    let recovered = last_recovery(session, height, remaining).await?;
-                    let height = newest;
-                    return Ok(CertificationStatus::Certified { height, recovered });
-                }
-                Ok(ResponseBody::Certified { .. }) => {}
-                Ok(other) => return Err(unexpected_response(&other)),
-                // No node is reachable, or the nodes are busy.
-                Err(failure) if failure.exit == ExitKind::Unavailable => tokio::time::sleep(RETRY_DELAY).await,
-                Err(failure) => return Err(failure),
-            }
+            Err(error) => CertificationStatus::unproven(&error, Some(status.version.height)),
         }
     }
 
-    /// Waits until all transactions acknowledged so far reach the requested level.
+    /// Waits until all transactions acknowledged so far reach the requested level. `highest` is the last of them in the
+    /// chain, unless this run has sent none.
     pub(crate) async fn wait_for_all(
         self,
         session: &Session,
         global: &GlobalArgs,
+        highest: Option<TransactionStatus>,
     ) -> Result<CertificationStatus, CliError> {
-        if self.level == ConfirmationLevel::Committed {
+        if !self.is_certified() {
             return Ok(CertificationStatus::NotRequested);
         }
+        if let Some(mut status) = highest {
+            let certification = self.wait_for_transaction(session, global, &mut status).await;
+            if Some(status) == highest {
+                return Ok(certification);
+            }
+            let text = format!(
+                "a node's answer was false: by its receipt, {}",
+                status_sentence(&status)
+            );
+            return Ok(CertificationStatus::Invalid(text));
+        }
         let last = current_executed_height(session, global.timeout).await?;
-        self.wait_for_block(session, global, last).await
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        match session.client.certification(last, timeout).await {
+            Ok(verified) => Ok(certified(session, &verified, timeout).await),
+            Err(error) => Ok(CertificationStatus::unproven(&error, Some(last))),
+        }
     }
 
-    /// Like [`Self::wait_for_all`], on each of `shards`.
+    /// Like [`Self::wait_for_all`], on each shard that `router` has used.
     pub(super) async fn wait_for_shards(
         self,
-        shards: &[Ledger],
+        router: &ShardRouter,
         global: &GlobalArgs,
     ) -> Result<Certifications, CliError> {
         let mut statuses = Vec::new();
-        for shard in shards {
-            let status = self.wait_for_all(&Session::of_ledger(shard, global), global).await?;
+        for (shard, highest) in &router.used().await {
+            let mut status = self
+                .wait_for_all(&Session::of_ledger(shard, global), global, *highest)
+                .await?;
+            status.require_link(&router.shards, shard).await;
             statuses.push((shard.name.clone(), status));
         }
         Ok(Certifications::Shards(statuses))
     }
+
+    /// Says what [`Self::wait_for_all`] does not verify.
+    pub(crate) fn note_unverified(self, output: Output) {
+        if self.is_certified() {
+            output.note("--wait checks only the last transaction's receipt; the other outcomes are the node's word");
+        }
+    }
+}
+
+/// Replaces `highest` with `status`, if that comes later in the chain.
+pub(crate) fn keep_highest(highest: &mut Option<TransactionStatus>, status: TransactionStatus) {
+    if highest.is_none_or(|highest| highest.version < status.version) {
+        *highest = Some(status);
+    }
+}
+
+async fn certified(session: &Session, proof: &VerifiedCertification, timeout: Duration) -> CertificationStatus {
+    let height = proof.block.height;
+    // A proof that starts from a known membership does not show earlier recoveries.
+    let recovered = match proof.recoveries.last() {
+        Some(last) => Some(last.height),
+        None => last_recovery(session, height, timeout).await.unwrap_or_default(),
+    };
+    CertificationStatus::Certified { height, recovered }
 }
 
 /// The height of the last forced recovery up to the block at `height`.
@@ -140,21 +187,47 @@ async fn last_recovery(session: &Session, height: Height, timeout: Duration) -> 
     Ok(recoveries.last().map(|last| last.height))
 }
 
-/// Delay before retrying while the nodes are unavailable.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-
 impl CertificationStatus {
+    /// The status of the block at `height` if no proof covers it.
+    fn unproven(error: &ProofError, height: Option<Height>) -> Self {
+        match error {
+            ProofError::Invalid(_) => Self::Invalid(error.to_string()),
+            _ => Self::TimedOut(height),
+        }
+    }
+
+    /// Withdraws the status `Certified`, unless `proof` arrives and confirms a further answer of a node.
+    pub(crate) async fn require<T>(
+        &mut self,
+        proof: impl Future<Output = Result<T, ProofError>>,
+        confirms: impl FnOnce(T) -> bool,
+    ) {
+        if let Self::Certified { .. } = self {
+            match proof.await.map(confirms) {
+                Ok(true) => {}
+                Ok(false) => *self = Self::Invalid("a proof contradicts the node's answer".to_owned()),
+                Err(error) => *self = Self::unproven(&error, None),
+            }
+        }
+    }
+
+    /// A node could invent a shard, and sign its receipts. So the ledger of the user's genesis must prove its link.
+    pub(super) async fn require_link(&mut self, shards: &Shards, shard: &Ledger) {
+        let (first, key) = (shards.ledgers().first(), system_key(&Link::key(shard.network())));
+        if first.network() != shard.network() {
+            self.require(first.client.proven_record(key, None, first.timeout), |_| true)
+                .await;
+        }
+    }
+
     /// Adds the certified height to the JSON output, if certification was requested.
-    pub(crate) fn add_to(self, object: Value) -> Value {
+    pub(crate) fn add_to(&self, object: Value) -> Value {
         let (certified, recovered) = match self {
             Self::NotRequested => return object,
-            Self::Certified { height, recovered } => (Some(height), recovered),
-            Self::TimedOut(_) => (None, None),
+            Self::Certified { height, recovered } => (Some(height), *recovered),
+            Self::TimedOut(_) | Self::Invalid(_) => (None, None),
         };
-        let object = with_fields(
-            object,
-            [("certified", json!(certified.map(|height| height.to_string())))],
-        );
+        let object = with_fields(object, [("certified", json!(certified.map(ToString::to_string)))]);
         match recovered {
             Some(height) => with_fields(object, [("recovered", json!(height.to_string()))]),
             None => object,
@@ -162,9 +235,9 @@ impl CertificationStatus {
     }
 
     /// Appends the certified height to the text output, if there is one.
-    pub(crate) fn text(self, line: String) -> String {
+    pub(crate) fn text(&self, line: String) -> String {
         match self {
-            Self::NotRequested | Self::TimedOut(_) => line,
+            Self::NotRequested | Self::TimedOut(_) | Self::Invalid(_) => line,
             Self::Certified { height, recovered } => {
                 let since = recovered.map(|height| format!(" (since the recovery in block {height})"));
                 format!("{line}  certified up to {height}{}", since.unwrap_or_default())
@@ -172,13 +245,20 @@ impl CertificationStatus {
         }
     }
 
-    /// Fails with exit code 5 if the certificate did not arrive in time.
-    pub(crate) fn check(self) -> Result<(), CliError> {
-        let Self::TimedOut(height) = self else { return Ok(()) };
-        let text =
-            format!("committed at height {height}, but not certified yet: timed out waiting for the certificate");
+    /// Fails with exit code 5 if the receipt did not arrive in time, and with code 3 if it was invalid.
+    pub(crate) fn check(&self) -> Result<(), CliError> {
+        let at = match self {
+            Self::NotRequested | Self::Certified { .. } => return Ok(()),
+            Self::Invalid(text) => {
+                let hint = "do not rely on this outcome, and do not sign again; ask the nodes of another organisation \
+                            with `quipu receipt get`";
+                return Err(CliError::new(ExitKind::Verification, "false_receipt", text).hint(hint));
+            }
+            Self::TimedOut(height) => height.map(|height| format!(" at height {height}")).unwrap_or_default(),
+        };
+        let text = format!("committed{at}, but not certified yet: timed out waiting for the certificate");
         Err(CliError::new(ExitKind::Unavailable, "not_certified", text).hint(
-            "it stays committed, so there is no need to resend it; `quipu network status` shows each node's \
+            "a node reports the commit, so do not sign again; `quipu network status` shows each node's \
                  certified height",
         ))
     }
@@ -207,7 +287,7 @@ impl Certifications {
         }
     }
 
-    /// Fails with exit code 5 if a certificate did not arrive in time.
+    /// Like [`CertificationStatus::check`].
     pub(super) fn check(&self) -> Result<(), CliError> {
         match self {
             Self::Ledger(status) => status.check(),
@@ -222,7 +302,7 @@ mod tests {
 
     #[test]
     fn what_is_committed_and_not_certified_in_time_is_told_as_both() {
-        let waited = CertificationStatus::TimedOut(Height(7));
+        let waited = CertificationStatus::TimedOut(Some(Height(7)));
         assert_eq!(
             waited.add_to(json!({"status": "applied"})),
             json!({"status": "applied", "certified": null})

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quipu_client::Assets;
+use quipu_client::protocol::TransactionStatus;
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{Account, Amount};
 use quipu_ledger::policy::{Detail, Name};
@@ -17,6 +18,7 @@ use tokio::task::JoinSet;
 use super::payments::PaymentRow;
 use crate::commands::data::asset::context::AssetContext;
 use crate::commands::data::asset::explain::Refusal;
+use crate::commands::data::tx::wait::keep_highest;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
@@ -35,6 +37,8 @@ const CONCURRENT_READS: usize = 128;
 pub(super) struct ImportSummary {
     pub(super) paid: usize,
     pub(super) already: usize,
+    /// The executed transaction with the highest position in the chain.
+    pub(super) highest: Option<TransactionStatus>,
     /// Payments that were sent, but whose outcome is unknown.
     pub(super) unresolved: usize,
     /// The id and the cause, by line.
@@ -167,6 +171,7 @@ impl<'s> Importer<'s> {
         let (status, detail) = response;
         let refusal = match status {
             FinalStatus::Executed(status) => {
+                keep_highest(&mut self.summary.highest, status);
                 let Outcome::Failed(reason) = status.outcome else {
                     increment(&mut self.summary.paid);
                     return Ok(RowOutcome::Paid);

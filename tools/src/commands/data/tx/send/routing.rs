@@ -7,9 +7,10 @@ use std::time::Duration;
 use quipu_client::linked::{Backoff, Ledger, Ledgers, LinkedError, Shards, Written};
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
 use quipu_crypto::id::TransactionId;
-use quipu_ledger::intent::IntentId;
+use quipu_ledger::intent::{Decision, IntentId};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
+use quipu_ledger::result::Outcome;
 use serde_json::json;
 use tokio::task::JoinSet;
 
@@ -58,16 +59,17 @@ impl SendArgs {
         let sent = run_with_ledgers(session, global, timeout, async |ledgers| {
             let (shards, draft) = tokio::join!(
                 shards_of(ledgers, operations, Consistency::Local, lookup_timeout(timeout)),
-                self.draft(session, global, operations, claims)
+                self.draft(session, global, output, operations, claims)
             );
             let draft = draft?;
             if let Some(shards) = shards? {
                 return self.send_to_shards(&shards, global, output, draft.claimed).await;
             }
-            let executed = self.execute_draft(session, global, output, draft, claims).await?;
+            let mut executed = self.execute_draft(session, global, output, draft, claims).await?;
             // The first lookup has failed, or its node was behind.
             if matches!(executed.detail, Some(Detail::NotRouted | Detail::WrongShard))
                 && let Some(shards) = shards_of(ledgers, operations, Consistency::Linearizable, timeout).await?
+                && executed.is_proven_failure(session, timeout).await
             {
                 self.remove_saved()?;
                 return self.send_to_shards(&shards, global, output, executed.claimed).await;
@@ -97,18 +99,20 @@ impl SendArgs {
             let ledger = shards.ledgers().get(*network).await?;
             let session = Session::of_ledger(&ledger, global);
             let executed = self.execute(&session, global, output, stored, None).await;
-            let executed = executed.map_err(|failure| CliError {
+            let mut executed = executed.map_err(|failure| CliError {
                 message: format!("on {}: {}", ledger.name, failure.message),
                 ..failure
             })?;
-            if executed.detail != Some(Detail::WrongShard) {
+            if executed.detail != Some(Detail::WrongShard)
+                || !executed.is_proven_failure(&session, ledger.timeout).await
+            {
+                executed.certification.require_link(shards, &ledger).await;
                 return Ok(Sent::Transaction(Executed {
                     claimed,
                     shard: Some(ledger.name),
                     ..executed
                 }));
             }
-            // The transaction has failed permanently, so a new one is safe.
             self.remove_saved()?;
             shards.correct(&mut backoff).await?;
         }
@@ -149,10 +153,19 @@ impl SendArgs {
         // The operations have been applied, so a failed read must not look like a failed write.
         let status = read_status(&ledger, id).await;
         let session = Session::of_ledger(&ledger, global);
-        let certification = match status {
-            Some(status) => (self.wait.wait_for_block(&session, global, status.version.height)).await?,
+        let mut certification = match status {
+            Some(_) => self.wait.wait_for_all(&session, global, status).await?,
+            None if self.wait.is_certified() => CertificationStatus::TimedOut(None),
             None => CertificationStatus::NotRequested,
         };
+        // A node has named the deciding transaction, so its receipt alone does not prove the decision.
+        if let (Some(intent), Some(status)) = (intent, status) {
+            let proof = ledger.proven_decision(intent, status.version.height);
+            certification
+                .require(proof, |decision| decision == Decision::Commit)
+                .await;
+        }
+        certification.require_link(shards, &ledger).await;
         Ok(Spanning {
             shard: ledger.name,
             intent,
@@ -191,7 +204,7 @@ async fn read_status(ledger: &Ledger, id: Option<TransactionId>) -> Option<Trans
     let (id, expires_at) = (id?, None);
     let request = RequestBody::Lookup { id, expires_at };
     match ledger.client.call(request, ledger.timeout).await {
-        Ok(ResponseBody::Executed(status)) => Some(status),
+        Ok(ResponseBody::Executed(status)) if status.id == id && status.outcome == Outcome::Applied => Some(status),
         _ => None,
     }
 }

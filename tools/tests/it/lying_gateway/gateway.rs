@@ -1,0 +1,216 @@
+//! A server that has a node's key and address. It passes requests on to the real node, and falsifies the answers.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+
+use quipu_client::protocol::{Entry, ExtendedRequestBody, ExtendedResponseBody, Rejection, RequestBody, ResponseBody};
+use quipu_client::{Client, ClientSettings, Endpoint};
+use quipu_crypto::id::{Height, NetworkId, TransactionId};
+use quipu_crypto::key::PublicKey;
+use quipu_crypto::key_file;
+use quipu_genesis::ceremony;
+use quipu_ledger::codec;
+use quipu_ledger::intent::{DECISION_PREFIX, Decision, DecisionRecord, IntentStatus, STATUS_PREFIX, StatusRecord};
+use quipu_ledger::operation::{Operation, Version};
+use quipu_ledger::policy::{Detail, Name};
+use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_node::network::{ConnectionDirectory, Network, NetworkSettings, RequestHandler};
+use quipu_node::protocol::responder::Responder;
+use quipu_testkit::Process;
+use tokio::sync::{mpsc, watch};
+
+use super::TIMEOUT;
+use crate::run::daemon::{free_address, node_command};
+
+/// What the gateway says about the first transaction, which it has the node apply.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) enum Answer {
+    #[default]
+    True,
+    /// It has expired, because the chain's time is a year ahead.
+    Expired,
+    TooFar,
+    Failed(Detail),
+    /// Every intent has been aborted at a lock.
+    Aborted,
+    /// Every key that it writes already has that value.
+    Repeated,
+}
+
+/// What the gateway sends when it is asked for a proof.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) enum Proof {
+    #[default]
+    True,
+    Withheld,
+    Damaged,
+    Of(TransactionId),
+    /// Receipts are true, but state proofs are damaged.
+    OnlyReceipts,
+}
+
+/// The lies of a test's gateways, and what they have seen since the lies were set.
+#[derive(Default)]
+pub(super) struct Script {
+    pub(super) answer: Answer,
+    pub(super) proof: Proof,
+    /// Without repetitions.
+    pub(super) submitted: Vec<SignedTransaction>,
+    /// The keys of the decisions that were read, one for each intent.
+    pub(super) intents: BTreeSet<Vec<u8>>,
+    pub(super) reads: usize,
+}
+
+#[derive(Clone)]
+struct Gateway {
+    node: Client,
+    network: NetworkId,
+    script: Arc<Mutex<Script>>,
+}
+
+/// Starts the stopped node in `dir` at a new address, and a gateway at its old one. It needs a tokio runtime.
+pub(super) fn start(dir: &Path, script: &Arc<Mutex<Script>>) -> (Process, Network) {
+    let genesis = ceremony::read_complete(&dir.join("genesis.toml")).unwrap();
+    let key = key_file::read(&dir.join("node.key"), None).unwrap();
+    let (listed, address) = (genesis.membership().node_by_key(&key.public()).unwrap(), free_address());
+    let config = fs::read_to_string(dir.join("node.toml")).unwrap();
+    fs::write(dir.join("node.toml"), config.replacen(&listed.address, &address, 1)).unwrap();
+    let process = Process::node(node_command(dir, &[]), dir);
+    let node = Client::new(
+        vec![Endpoint {
+            address,
+            ..listed.into()
+        }],
+        &key,
+        ClientSettings::default(),
+    )
+    .unwrap();
+    let (network, script) = (genesis.network_id(), Arc::clone(script));
+    let members = genesis.membership().members.iter().map(|member| member.key).collect();
+    let directory = watch::channel(Arc::new(ConnectionDirectory {
+        peers: Vec::new(),
+        members,
+    }))
+    .1;
+    let settings = NetworkSettings::new(listed.address.parse().unwrap(), listed.slot, network);
+    let gateway = Arc::new(Gateway { node, network, script });
+    (
+        process,
+        Network::start(settings, &key, directory, mpsc::channel(1).0, gateway).unwrap(),
+    )
+}
+
+impl Gateway {
+    async fn apply(&self, transaction: SignedTransaction) -> ResponseBody {
+        let response = self.node.submit(&transaction, TIMEOUT).await.unwrap();
+        let Script { answer, submitted, .. } = &mut *self.script.lock().unwrap();
+        if !submitted.contains(&transaction) {
+            submitted.push(transaction.clone());
+        }
+        let expires_at = transaction.body().expires_at;
+        let later = expires_at.plus(365 * 86_400_000);
+        match (*answer, response) {
+            (_, response) if submitted[0] != transaction => response,
+            (Answer::Expired, _) => ResponseBody::Rejected(Rejection::Expired { expires_at, now: later }),
+            (Answer::TooFar, _) => ResponseBody::Rejected(Rejection::ExpiryTooFar {
+                expires_at,
+                latest: expires_at,
+            }),
+            (Answer::Failed(_), ResponseBody::Executed(mut status)) => {
+                status.outcome = Outcome::Failed(Reason::RequirementFailed { operation: 0 });
+                ResponseBody::Executed(status)
+            }
+            (_, response) => response,
+        }
+    }
+
+    /// The record under `key` of an intent that was aborted.
+    fn aborted_record(&self, key: &[u8]) -> Option<Entry> {
+        let value = if key.starts_with(DECISION_PREFIX.as_bytes()) {
+            self.script.lock().unwrap().intents.insert(key.to_vec());
+            codec::encode(&DecisionRecord {
+                decision: Decision::Abort,
+                ledgers: vec![self.network],
+            })
+        } else {
+            key.strip_prefix(STATUS_PREFIX.as_bytes())?;
+            let status = IntentStatus::Refused(Name::new("locked").unwrap());
+            codec::encode(&StatusRecord {
+                status,
+                home: self.network,
+            })
+        };
+        let version = Version {
+            height: Height(1),
+            position: 0,
+        };
+        Some(Entry {
+            key: key.to_vec(),
+            value,
+            version,
+        })
+    }
+
+    fn count_read(&self) -> (Answer, Proof) {
+        let mut script = self.script.lock().unwrap();
+        script.reads += 1;
+        (script.answer, script.proof)
+    }
+}
+
+type Response<'a> = Pin<Box<dyn Future<Output = ResponseBody> + Send + 'a>>;
+
+impl RequestHandler for Gateway {
+    fn submit(&self, _: PublicKey, transaction: Vec<u8>, reply: Responder) {
+        let (gateway, transaction) = (self.clone(), SignedTransaction::decode(transaction).unwrap());
+        tokio::spawn(async move { reply.respond(gateway.apply(transaction).await) });
+    }
+
+    fn call(&self, _: PublicKey, mut request: RequestBody) -> Response<'_> {
+        let (answer, proof) = self.count_read();
+        if let (RequestBody::Prove { id, .. }, Proof::Of(other)) = (&mut request, proof) {
+            *id = other;
+        }
+        Box::pin(async move {
+            let mut response = self.node.call(request.clone(), TIMEOUT).await.unwrap();
+            match (&request, &mut response) {
+                (_, ResponseBody::Proof { .. }) if proof == Proof::Withheld => return ResponseBody::NotCertified,
+                (_, ResponseBody::Proof { receipt }) if proof == Proof::Damaged => receipt[40] ^= 1,
+                (RequestBody::Get { key, .. }, ResponseBody::Value { entry, .. }) if answer == Answer::Aborted => {
+                    *entry = self.aborted_record(key).or(entry.take());
+                }
+                (_, ResponseBody::StateProof { proof: bytes }) if proof == Proof::OnlyReceipts => bytes.truncate(40),
+                (RequestBody::Get { .. }, ResponseBody::Value { entry: Some(entry), .. })
+                    if answer == Answer::Repeated =>
+                {
+                    let script = self.script.lock().unwrap();
+                    for operation in script.submitted.iter().flat_map(|sent| &sent.body().operations) {
+                        if let Operation::Put { key, value, .. } = operation
+                            && *key == entry.key
+                        {
+                            entry.value.clone_from(value);
+                        }
+                    }
+                }
+                _ => {}
+            }
+            response
+        })
+    }
+
+    fn call_extended(&self, _: PublicKey, request: ExtendedRequestBody) -> Response<'_> {
+        let (answer, _) = self.count_read();
+        Box::pin(async move {
+            match (&request, answer) {
+                (ExtendedRequestBody::Detail { .. }, Answer::Failed(detail)) => {
+                    ExtendedResponseBody::Detail(Some(detail.code().to_owned())).to_response()
+                }
+                _ => self.node.call_extended(request, None, TIMEOUT).await.unwrap(),
+            }
+        })
+    }
+}
