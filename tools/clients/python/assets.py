@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import quipu
 
 url, network, asset = sys.argv[1:]
-client = quipu.Client(url, key=quipu.read_key("net/client.key"), network=network)
+client = quipu.Client(url, key=quipu.read_key("net/client.key"), network=network, genesis="net")
 key = f"asset/{asset}"
 
 # Register the asset, unless it exists.

@@ -3,7 +3,7 @@ import sys
 
 import quipu
 
-client = quipu.Client(sys.argv[1], key=quipu.read_key("net/client.key"), network=sys.argv[2])
+client = quipu.Client(sys.argv[1], key=quipu.read_key("net/client.key"), network=sys.argv[2], genesis="net")
 done = client.submit(quipu.put("greeting", "hello from Python"), wait="certified")
 print(client.get("greeting")["value"], "in block", done["height"])
 proven, outcome, *_ = quipu.verify_receipt(client.receipt(done["id"]), "net/genesis.toml")

@@ -17,7 +17,10 @@ import quipu
 url, network, path = sys.argv[1:]
 
 # In production, each party runs its own program and holds only its own key.
-alice, bob = (quipu.Client(url, key=quipu.read_key(f"{member}.key"), network=network) for member in ["alice", "bob"])
+alice, bob = (
+    quipu.Client(url, key=quipu.read_key(f"{member}.key"), network=network, genesis="net")
+    for member in ["alice", "bob"]
+)
 
 # The key is the file's hash. So is the value, which is where `quipu receipt verify --file` looks for it.
 with open(path, "rb") as file:

@@ -17,7 +17,7 @@ url, network, name = sys.argv[1:]
 
 # In production, each party runs its own program and holds only its own key.
 mint, alice, bob = (
-    Asset(quipu.Client(url, key=quipu.read_key(f"{member}.key"), network=network), "cash", name)
+    Asset(quipu.Client(url, key=quipu.read_key(f"{member}.key"), network=network, genesis="net"), "cash", name)
     for member in ["mint", "alice", "bob"]
 )
 

@@ -1,6 +1,6 @@
 """A client of Quipu networks: keys, signed transactions, reads, events, and proofs that are verified offline.
 
-    client = quipu.Client("http://127.0.0.1:27500", key=quipu.read_key("net/client.key"))
+    client = quipu.Client("http://127.0.0.1:27500", key=quipu.read_key("net/client.key"), genesis="net")
     done = client.submit(quipu.put("greeting", "hello"))
     client.get("greeting")["value"]  # "hello"
     quipu.verify_receipt(client.receipt(done["id"]), "net/genesis.toml")
@@ -19,6 +19,8 @@ import copy
 import functools
 import http.client
 import json
+import logging
+import math
 import numbers
 import os
 import random
@@ -31,7 +33,7 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
@@ -59,6 +61,12 @@ LIFETIME = 60  # seconds
 _LONGEST_GENESIS = 2**24  # bytes
 _LARGEST_WINDOW = 1024  # transactions in flight; each takes a thread and a connection
 _GIVE_UP_AFTER = 8  # consecutive transactions of `Client.submit_many` that ran out of time
+_LONGEST_PROOF = 3 * 2**20  # bytes
+_MEMBERSHIP_PROOF = b"quipu membership proof, format 1"  # the receipt route answers this id with the newest certificate
+# What parsing can raise if the data has an unexpected shape.
+_MALFORMED = ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError
+
+_log = logging.getLogger("quipu")
 
 
 class InvalidType(Error, TypeError):
@@ -457,8 +465,26 @@ def _block_zero(genesis: Any) -> Any:
         raise InvalidValue(f"{genesis} is not a genesis file: it has more than {_LONGEST_GENESIS} bytes")
     try:
         return verify.read_block(verify.read_genesis(data)[1])
-    except (ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError) as error:
+    except _MALFORMED as error:
         raise InvalidValue(f"{genesis} is not a genesis file ({error!r}); pass the network's genesis.toml") from error
+
+
+def _certified_time(data: bytes, zero: Any) -> float:
+    """Verifies a membership proof, and returns the time of its certified block in seconds."""
+    kind = verify.structure(
+        naming=verify.option(verify.Footing), certified=verify.Attested, since=verify.Since, steps=verify.Steps
+    )
+    _, certified, _ = verify.check_certified(verify.decode(kind, data, _LONGEST_PROOF), zero, None)
+    return certified.header.time / 1000
+
+
+@functools.cache
+def _warn_of_trust() -> None:
+    # Not `warnings.warn`, which a program's filters can turn into an exception in the middle of a write.
+    _log.warning(
+        "this Quipu client has no genesis, so it trusts its node, which could fake a certificate or have a write "
+        "applied twice; pass genesis= to quipu.Client"
+    )
 
 
 def _trusted(trust: Any) -> tuple[int, bytes] | None:
@@ -534,6 +560,11 @@ class HTTPSHandler(Connector, urllib.request.HTTPSHandler):
     pass
 
 
+class _NoRedirects(urllib.request.HTTPRedirectHandler):
+    def redirect_request(self, *_: Any) -> None:
+        return None
+
+
 class _Backoff:
     """Pauses between attempts. They double up to a limit, and are random so that competing clients drift apart."""
 
@@ -554,11 +585,25 @@ class Client:
 
     `network` is the id that the network must have; without it, the word of the first node is taken. `token` is for
     nodes that demand one, `ca` a file with the certificates that HTTPS is checked with, other than those of the
-    system. `timeout` is how many seconds a node may send nothing before the next one is tried."""
+    system. `timeout` is how many seconds a node may send nothing before the next one is tried.
+
+    `genesis` is the network's genesis file, or the folder that has it as `genesis.toml`. With it, the client verifies
+    a receipt before it reports a write as certified or signs it again. Without it, the client trusts its node."""
 
     _is_impatient = False  # whether each node gets only one attempt, unless a transaction may have arrived
+    _zero: Any = None  # block 0, if the client has the genesis
+    _expiry_basis_until = -math.inf  # the monotonic time at which `lifetime` and `chain_time` must be read again
 
-    def __init__(self, *nodes, key=None, network=None, token=None, ca=None, timeout: float = 20):
+    def __init__(
+        self,
+        *nodes,
+        key=None,
+        network=None,
+        token=None,
+        ca=None,
+        timeout: float = 20,
+        genesis: str | os.PathLike[str] | None = None,
+    ):
         if not nodes:
             raise InvalidValue("a client needs the URL of a node, like http://127.0.0.1:27500")
         self.nodes, self.key = [base_url(node) for node in nodes], None if key is None else _checked_signer(key)
@@ -571,6 +616,13 @@ class Client:
         self.id, self.timeout = network, _checked_seconds(timeout, "timeout")
         self.lifetime: float | None = None  # the default, once the network's limit has been requested
         self.chain_time: float = 0  # lifetimes count from here while the chain's time is ahead of the clock
+        if genesis is not None:
+            if not isinstance(genesis, str | os.PathLike):
+                raise _wrong_type("genesis", "the path of a genesis file or of its folder", genesis)
+            self._zero = _block_zero(os.path.join(genesis, "genesis.toml") if os.path.isdir(genesis) else genesis)
+            self.id = self._zero.header.network.hex()
+            if network is not None and _from_hex(network, "a network id").hex() != self.id:
+                raise InvalidValue(f"the genesis is of network {self.id}, not {network}")
 
     def network(self):
         """Who takes part: organisations, nodes, members, namespaces."""
@@ -591,6 +643,7 @@ class Client:
             raise InvalidValue("to sign, a client needs a key: Client(..., key=quipu.read_key(FILE))")
         network = self.network_id()
         if lifetime is None:
+            self._read_expiry_basis()
             lifetime = self.lifetime = self.lifetime or self.probe_lifetime()
         expires_at = int((max(time.time(), self.chain_time) + lifetime) * 1000)
         return sign(network, self.key, operations, memo=memo, expires_at=expires_at)
@@ -607,17 +660,27 @@ class Client:
             try:
                 return self._submit_once(operations, memo, lifetime, wait)
             except Failed as failed:
-                # A failed transaction is final, so another one cannot write twice.
                 if failed.detail != "locked" or not backoff.wait():
                     raise
+                # Another transaction cannot write twice only if this one has really failed.
+                if (result := self._confirm(failed.result, backoff.deadline - time.monotonic())) is None:
+                    raise
+                if result["status"] == "applied":
+                    return result
 
     def _submit_once(self, operations: list[Any], memo: str | bytes, lifetime: float | None, wait: str) -> Any:
         if self.key is not None:
             self.network_id()
+            self._read_expiry_basis()
         first = (self.lifetime or LIFETIME) if lifetime is None else lifetime
         try:
             return self.send(self.sign(*operations, memo=memo, lifetime=first), wait)
         except Refused as refused:
+            if self._verifies():
+                # No proof shows that a transaction is absent from the chain, so only the next write can be corrected.
+                if refused.code in ("expired", "expiry_too_far"):
+                    self._reset_expiry_basis()
+                raise
             if refused.code == "expired":
                 is_fixed = self.follow_chain_time(first)
             else:
@@ -625,7 +688,8 @@ class Client:
                 is_fixed = is_too_long and default_lifetime(self.network()) < first
             if not is_fixed:
                 raise
-        # `Refused` means that no node has accepted the first transaction, so a second one cannot write twice.
+        # If the node is honest, no node has accepted the first transaction, so a second one cannot write twice.
+        self._trust_node()
         return self.send(self.sign(*operations, memo=memo, lifetime=lifetime), wait)
 
     def submit_many(self, transactions, *, window=32, memo=b"", lifetime: float | None = None, wait="committed"):
@@ -649,6 +713,7 @@ class Client:
         if batch:
             # Checks the key and the options, and fetches the network's id, once for all threads.
             self.sign(delete("-"), memo=memo, lifetime=LIFETIME if lifetime is None else lifetime)
+            self._read_expiry_basis()
         return _Pipeline(batch, {"memo": memo, "lifetime": lifetime, "wait": _checked_wait(wait)}).run(self, window)
 
     def follow_chain_time(self, lifetime: float) -> bool:
@@ -660,8 +725,8 @@ class Client:
         return is_ahead
 
     def send(self, signed, wait="committed"):
-        """Brings a signed transaction to the network and answers where it stands. With `wait="certified"`, a majority
-        has signed by then that it stored it. To send one again is safe: it has an effect at most once."""
+        """Brings a signed transaction to the network and answers where it stands. With `wait="certified"`, a client
+        that has the genesis verifies its receipt. To send one again is safe: it has an effect at most once."""
         id, wait = transaction_id(signed), _checked_wait(wait)
         deadline = time.monotonic() + PATIENCE
         has_arrived = False
@@ -670,12 +735,22 @@ class Client:
             if answer.get("id") != id:
                 raise Unsettled(signed)  # the node speaks of another one
             has_arrived = True
-            if answer.get("status") == "failed":
-                raise Failed(answer, _operations_of(signed))
-            if answer.get("status") == "applied" and (wait != "certified" or answer.get("certified")) or wait == "none":
-                return answer
+            is_applied = answer.get("status") == "applied" and (wait != "certified" or answer.get("certified"))
+            if is_applied or answer.get("status") == "failed" or wait == "none":
+                break
             if time.monotonic() > deadline:
                 raise Unsettled(signed)
+        if self._verifies() and "certified" in answer:
+            answer["certified"] = False  # until a receipt proves it
+        if wait == "certified" and (answer := self._confirm(answer, deadline - time.monotonic())) is None:
+            self.next_node()  # this one may have dropped the transaction
+            raise Unsettled(signed)
+        if answer.get("status") != "failed":
+            return answer
+        try:
+            raise Failed(answer, _operations_of(signed))
+        except _MALFORMED as error:
+            raise Unsettled(signed) from error
 
     def transaction(self, id):
         """None if the chain has none of that id."""
@@ -750,6 +825,85 @@ class Client:
 
     # What the methods above are made of.
 
+    def _verifies(self) -> bool:
+        return self._zero is not None and self._zero.membership.parameters.certificates
+
+    def _trust_node(self) -> None:
+        if self._zero is None:
+            _warn_of_trust()
+
+    def _confirm(self, result: dict[str, Any], timeout: float) -> dict[str, Any] | None:
+        """Corrects a result of `send` by its verified receipt. Returns None if no node has sent one in time. A client
+        that cannot verify returns the result as it is."""
+        if not self._verifies():
+            self._trust_node()
+            return result
+        if (receipt := self._verified_receipt(result["id"], timeout)) is None:
+            return None
+        (status, failure), (height, position) = receipt.outcome, receipt.place
+        reason, index = failure or (None, None)
+        if (status, reason) != (result["status"], result.get("reason")):
+            result = {name: value for name, value in result.items() if name not in ("detail", "detail_message")}
+        outcome = {"status": status, "reason": reason, "failed_operation": None if index is None else str(index)}
+        return result | outcome | {"height": str(height), "position": str(position), "certified": True}
+
+    def _verified_receipt(self, id: str, timeout: float) -> Any:
+        """What a receipt proves to be the definitive outcome of a transaction, or None."""
+
+        def check(data: bytes) -> Any:
+            receipt = verify.check_receipt(data, self._zero)
+            verify.expect(receipt.transaction.id.hex() == id, "it is the receipt of another transaction")
+            # A leader can include an applied transaction again. That copy fails for one of these reasons.
+            is_copy = receipt.outcome in (verify.failed("expired"), verify.failed("duplicate"))
+            verify.expect(not is_copy, "it may be the receipt of a second copy of the transaction")
+            return receipt
+
+        return self._first_valid(f"{_transaction_path(id)}/receipt", check, timeout)
+
+    def _read_expiry_basis(self) -> None:
+        """Reads the lifetime limit and the chain's verified time, if the client verifies and they are due."""
+        if not self._verifies() or time.monotonic() < self._expiry_basis_until:
+            return
+        # The limit is the node's word, but it cannot raise the lifetime above `LIFETIME`.
+        lifetime = self._first_valid("/v1/network", lambda data: default_lifetime(read_json(data)), raw=False)
+        self.lifetime = lifetime or default_lifetime(self._zero.membership.parameters._asdict())
+        path = f"{_transaction_path(_MEMBERSHIP_PROOF)}/receipt"
+        chain_time = self._first_valid(path, lambda data: _certified_time(data, self._zero))
+        self.chain_time = chain_time or self.chain_time
+        if lifetime is not None and chain_time is not None:
+            # The time of a chain that is ahead may be advancing.
+            self._expiry_basis_until = time.monotonic() + (lifetime / 4 if self.chain_time > time.time() else math.inf)
+
+    def _reset_expiry_basis(self) -> None:
+        # The chain may have been idle while the local clock is behind. Asking for any fresh proof adds a block.
+        self._first_valid("/v1/proof/default/-", bytes, max_age=0)
+        self._expiry_basis_until = -math.inf
+
+    def _first_valid(
+        self, path: str, check: Callable[[bytes], Any], timeout: float = 0, *, raw: bool = True, **query: object
+    ) -> Any:
+        """Asks the nodes in turn until `check` accepts a response, and returns its value, or None after `timeout`.
+        Each node is asked at least once, but not again after an invalid response."""
+        backoff, invalid = _Backoff(timeout), set()
+        headers = {"Accept": "application/octet-stream" if raw else "application/json"}
+        silence = max(PROBE_TIMEOUT, timeout / len(self.nodes))
+        while True:
+            for node in list(self.nodes):
+                try:
+                    if node not in invalid:
+                        with self.open(path, query, None, headers, silence) as answer:
+                            data = answer.read(LONGEST_ANSWER)
+                        if not answer.length:  # otherwise it is cut off
+                            return check(data)
+                except (Refused, OSError, http.client.HTTPException):
+                    pass  # the node may be down, lag, or be waiting for a certificate
+                except (Wrong, *_MALFORMED) as error:
+                    _log.warning("ignoring an invalid response from %s: %s", node, error)
+                    invalid.add(node)
+                self.next_node()
+            if invalid.issuperset(self.nodes) or not backoff.wait():
+                return None
+
     def find(self, path, **query):
         try:
             return self.ask(path, **query)
@@ -810,6 +964,11 @@ class Client:
                 has_arrived = has_arrived or may_have_arrived(error)
                 is_lacking = isinstance(error, Refused) and error.code == "not_known_here"
                 lacking += is_lacking
+                if body is not None and self._is_impatient and isinstance(error, Refused):
+                    # `Shards` would sign again after these refusals, although the node has the transaction.
+                    if isinstance(error, Busy) or is_lacking or error.code in ("locked", "wrong_shard"):
+                        has_arrived = has_arrived or self._verifies()
+                        self._trust_node()
                 is_refused = isinstance(error, Refused) and not isinstance(error, Busy)
                 is_final = self.trusts_none(untrusted, error) or is_refused or isinstance(error, TooLong)
                 # Silent nodes can use up the time. Every node still gets one attempt.
@@ -828,7 +987,9 @@ class Client:
         url = self.nodes[0] + path + (f"?{query}" if query else "")
         kind = {} if body is None else {"Content-Type": "application/octet-stream"}
         request = urllib.request.Request(url, body, self.headers | headers | kind)
-        opener = urllib.request.build_opener(HTTPHandler(), HTTPSHandler(context=self.tls))
+        # After a redirect to a closed port, a transaction would seem never to have left this process.
+        redirects = [_NoRedirects()] if body is not None and self._verifies() else []
+        opener = urllib.request.build_opener(HTTPHandler(), HTTPSHandler(context=self.tls), *redirects)
         try:
             # The timeout applies to each read, so a slow answer that keeps arriving is no error.
             return opener.open(request, timeout=timeout or self.timeout)
@@ -886,6 +1047,7 @@ class _Pipeline:
                 outcome.__cause__ = error
             with self.lock:
                 self.outcomes[index] = outcome
+                shared._expiry_basis_until = min(shared._expiry_basis_until, client._expiry_basis_until)
                 self.timeouts = self.timeouts + 1 if isinstance(outcome, Unreachable | Busy | Unsettled) else 0
                 self.is_stopped |= self.timeouts >= _GIVE_UP_AFTER
 

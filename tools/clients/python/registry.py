@@ -17,7 +17,7 @@ url, network, plot = sys.argv[1:]
 
 # In production, each party runs its own program and holds only its own key.
 alice, bob = (
-    OwnedKeys(quipu.Client(url, key=quipu.read_key(f"{member}.key"), network=network), "land")
+    OwnedKeys(quipu.Client(url, key=quipu.read_key(f"{member}.key"), network=network, genesis="net"), "land")
     for member in ["alice", "bob"]
 )
 

@@ -227,6 +227,7 @@ class ShortLifetime(unittest.TestCase):
             self.assertEqual(quipu.Client(url, key=key, network=known).submit(put)["status"], "applied")
             client = quipu.Client(url, key=key, network=known)
             self.assertEqual(client.send(client.sign(put))["status"], "applied")
+        self.assertEqual(quipu.Client(url, key=key, genesis=SHORT_DIR).submit(put)["status"], "applied")
         with self.assertRaises(quipu.Refused) as refused:
             client.submit(put, lifetime=60)
         self.assertEqual(refused.exception.code, "expiry_too_far")

@@ -184,6 +184,12 @@ class Live(unittest.TestCase):
         self.assertEqual(postings, expected)
         self.assertEqual([line["balance"] for line in bob.statement("alice", after=first["height"])], ["85.00"])
 
+        # With the genesis, a node cannot pass off another transaction as the certified payment.
+        wary = assets.Asset(quipu.Client(NODE, key=alice.client.key, genesis=GENESIS), "cash", "py-retry")
+        self.assertEqual(wary.transfer(10, payee="bob", id="py-1", wait="certified"), again)
+        with mock.patch("quipu._submit._find_earlier", return_value=again):
+            self.refused("insufficient_funds", wary.transfer, 99, payee="bob", id="py-3", wait="certified")
+
         # The node answers before the repetition is certified.
         late = quipu.Failed(error.result | {"reason": "requirement_failed", "certified": False})
         with mock.patch.object(alice.client, "submit", side_effect=late):

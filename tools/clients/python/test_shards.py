@@ -1,5 +1,6 @@
 """Sharded namespaces. The Rust test that runs this starts two shards, and adds and removes one when asked."""
 
+import contextlib
 import json
 import os
 import subprocess
@@ -16,13 +17,14 @@ from unittest import mock
 import quipu
 from quipu import _intents, _ring, policies, shards
 from quipu.shards import Aborted, InDoubt, NoRoute, Ring, Shards, bucket_of, stored_key
+from test_gateway import LOCKED, Gateway, claim, refuse
 
 DIR = Path(os.environ.get("QUIPU_SHARDS_DIR", "."))
 NODE = os.environ.get("QUIPU_SHARDS_NODE", "")
 
 
-def client(**options: Any) -> quipu.Client:
-    return quipu.Client(NODE, key=quipu.read_key(DIR / "net/client.key"), **options)
+def client(genesis: Path | None = DIR / "net/shard1", **options: Any) -> quipu.Client:
+    return quipu.Client(NODE, key=quipu.read_key(DIR / "net/client.key"), genesis=genesis, **options)
 
 
 def during(change: str, work: Callable[[int], object]) -> None:
@@ -105,7 +107,7 @@ class Sharded(unittest.TestCase):
     def test_intents_are_atomic_under_contention(self) -> None:
         router = Shards(client())
         keys = spread(router, "py/pair/")
-        self.assertIsNotNone(router.apply(quipu.put(key, "0") for key in keys).intent)
+        self.assertIsNotNone(router.apply([quipu.put(key, "0") for key in keys], wait="certified").intent)
         for stale in keys:
             with self.assertRaises(Aborted) as raised:
                 router.apply(quipu.require(stale, "absent"), [quipu.put(key, "lost") for key in keys])
@@ -113,8 +115,8 @@ class Sharded(unittest.TestCase):
         with self.assertRaisesRegex(quipu.Failed, f"require '{keys[0]}' in default"):
             router.apply(quipu.require(keys[0], "absent"))
 
-        def increment(_: int) -> None:
-            own = Shards(client())
+        def increment(number: int) -> None:
+            own = Shards(client() if number else client(genesis=None))
             while True:
                 value = own.get(keys[0])["value"]
                 try:
@@ -172,6 +174,42 @@ class Sharded(unittest.TestCase):
                 write.result()
         self.assertEqual(values(router, keys), ["plain", "routed"])
 
+    def test_lying_gateway_of_another_shard_gets_one_signature(self) -> None:
+        honest = Shards(client())
+        key = next(key for key in spread(honest, "py/lie/") if honest.shard_of(key).name == "shard2")
+        gateway = Gateway(self, honest.shard_of(key).client.nodes[0], {})
+        router = Shards(client(), urls={"shard2": gateway.url})
+        cases = [
+            ({"POST": claim(**LOCKED | {"detail": "wrong_shard"})}, None),
+            ({"POST": refuse(503, "busy")}, None),
+            ({"POST": refuse(409, "wrong_shard")}, quipu.Unsettled),
+            ({"POST": refuse(302, "moved")}, quipu.Refused),
+            ({"POST": claim(**LOCKED, instructions=1)}, quipu.Unsettled),
+            ({"POST": claim(**LOCKED), "/receipt": lambda _: (200, b"")}, quipu.Failed),
+        ]
+        for number, (lies, error) in enumerate(cases):
+            gateway.lies.update(lies)
+            gateway.signed.clear()
+            with self.subTest(number):
+                with self.assertRaises(error) if error else contextlib.nullcontext():
+                    router.put(key, "once")
+                self.assertEqual(len(set(gateway.signed)), 1)
+
+    def test_lie_about_a_decision_is_not_believed(self) -> None:
+        router, run = Shards(client()), _intents.IntentRun.run
+        keys = spread(router, "py/decision/")
+        puts = [quipu.put(key, "once") for key in keys]
+
+        def report_abort(intent: _intents.IntentRun, timeout: float) -> None:
+            result, intent._decision = run(intent, timeout), "abort"
+            raise Aborted(intent.id, "locked", result)
+
+        with mock.patch.object(_intents.IntentRun, "run", report_abort):
+            self.assertRaisesRegex(InDoubt, "is to commit", router.apply, puts, lock_timeout=2)
+        self.assertEqual(len(router.history(keys[0])), 1)
+        with mock.patch.object(quipu.verify, "check_state_proof", side_effect=quipu.Wrong("forged")):
+            self.assertRaisesRegex(InDoubt, "no node has proven", router.apply, puts, wait="certified")
+
     def test_other_shards_get_no_token_and_must_be_the_right_ledger(self) -> None:
         router = Shards(client(token="secret"))
         found = [router.shard(network) for network in router.ring().ledgers]
@@ -183,7 +221,7 @@ class Sharded(unittest.TestCase):
         self.assertRaisesRegex(NoRoute, "is a node of network", list, misled.scan())
 
     def test_shards_change_under_a_running_client(self) -> None:
-        router, idle = Shards(client()), [Shards(client()) for _ in range(3)]
+        router, idle = Shards(client()), [Shards(client(genesis=None)) for _ in range(3)]
         first = router.ring()
         expected = {f"py/move/{number:03}": "old" for number in range(60)}
         for old in [router, *idle]:

@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { Client, Failed, put, readKey, remove, require, verifyProof } from "quipu-client";
 
 const [url = "", network = "", asset = ""] = process.argv.slice(2);
-const client = new Client(url, { key: readKey(readFileSync("net/client.key", "utf8")), network });
+const client = new Client(url, { key: readKey(readFileSync("net/client.key", "utf8")), genesis: network });
 const key = `asset/${asset}`;
 
 // Register the asset, unless it exists.

@@ -16,7 +16,8 @@ import { Client, Failed, put, readKey, verifyReceipt } from "quipu-client";
 const [url = "", network = "", path = ""] = process.argv.slice(2);
 
 // In production, each party runs its own program and holds only its own key.
-const connect = (member: string) => new Client(url, { key: readKey(readFileSync(`${member}.key`, "utf8")), network });
+const connect = (member: string) =>
+  new Client(url, { key: readKey(readFileSync(`${member}.key`, "utf8")), genesis: network });
 const [alice, bob] = [connect("alice"), connect("bob")];
 
 // The key is the file's hash. So is the value, which is where `quipu receipt verify --file` looks for it.

@@ -14,7 +14,8 @@ import { Asset, Client, Failed, readKey, verifyPayments } from "quipu-client";
 const [url = "", network = "", name = ""] = process.argv.slice(2);
 
 // In production, each party runs its own program and holds only its own key.
-const connect = (member: string) => new Client(url, { key: readKey(readFileSync(`${member}.key`, "utf8")), network });
+const connect = (member: string) =>
+  new Client(url, { key: readKey(readFileSync(`${member}.key`, "utf8")), genesis: network });
 const mint = new Asset(connect("mint"), "cash", name);
 const alice = new Asset(connect("alice"), "cash", name);
 const bob = new Asset(connect("bob"), "cash", name);

@@ -14,7 +14,8 @@ import { Client, Failed, OwnedKeys, readKey } from "quipu-client";
 const [url = "", network = "", plot = ""] = process.argv.slice(2);
 
 // In production, each party runs its own program and holds only its own key.
-const connect = (member: string) => new Client(url, { key: readKey(readFileSync(`${member}.key`, "utf8")), network });
+const connect = (member: string) =>
+  new Client(url, { key: readKey(readFileSync(`${member}.key`, "utf8")), genesis: network });
 const alice = new OwnedKeys(connect("alice"), "land");
 const bob = new OwnedKeys(connect("bob"), "land");
 

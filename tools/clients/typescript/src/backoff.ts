@@ -12,9 +12,13 @@ export class Backoff {
     this.#deadline = performance.now() + timeoutMs;
   }
 
+  get remainingMs(): number {
+    return this.#deadline - performance.now();
+  }
+
   /** Resolves to false, without a pause, once the timeout has passed. */
   async wait(): Promise<boolean> {
-    const remainingMs = this.#deadline - performance.now();
+    const { remainingMs } = this;
     if (remainingMs <= 0) return false;
     await new Promise((done) => setTimeout(done, Math.min(remainingMs, this.#delayMs * (0.5 + Math.random()))));
     this.#delayMs = Math.min(2 * this.#delayMs, LONGEST_DELAY_MS);

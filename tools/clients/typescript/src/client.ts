@@ -13,7 +13,8 @@ import { checkedWindow, pipeline } from "./pipeline.js";
 import { expectWholeProof } from "./proof.js";
 import { expectWholeReceipt } from "./receipt.js";
 import type { ChainEvent, Change, Data, Entry, Result, TransactionRecord } from "./responses.js";
-import { baseUrl, neverConnected, readEvents, readWhole, reasonOf, request } from "./transport.js";
+import { baseUrl, neverConnected, readEvents, readWhole, reasonOf, request, unrepeatable } from "./transport.js";
+import { Verifier, networkOf } from "./verifier.js";
 
 export { put, remove, require } from "./operations.js";
 export type * from "./responses.js";
@@ -73,6 +74,11 @@ export interface Options {
   key?: Uint8Array;
   /** The id that the network must have. Without it, the word of the first node is taken. */
   network?: string;
+  /**
+   * The text of the network's `genesis.toml`, or its hash, which is the network id. With it, the client verifies a
+   * receipt before it reports a write as certified or signs it again. Without it, the client trusts its node.
+   */
+  genesis?: string;
   /** For nodes that demand one. */
   token?: string;
   /** How long a node may send nothing before the next one is tried; 20 seconds by default. */
@@ -135,8 +141,12 @@ function decodeObject(body: Uint8Array): any {
   return answer;
 }
 
+/** The key of a client's `Verifier`. Only the modules of this package have it. */
+export const VERIFIER = Symbol("verifier");
+
 /** Speaks to nodes of one network, by their URLs. Reads are linearizable, whichever node answers. */
 export class Client {
+  readonly [VERIFIER]: Verifier;
   readonly #nodes: string[];
   readonly #key: Uint8Array | undefined;
   readonly #headers: Record<string, string>;
@@ -147,16 +157,31 @@ export class Client {
   #lifetimeMs: number | undefined;
   /** Lifetimes count from here while the chain's time is ahead of the clock. */
   #chainTime = 0;
+  /** The read of the two fields above, which concurrent writes share, and when it is due again (`performance.now`). */
+  #expiryBasis: Promise<void> | undefined;
+  #expiryBasisUntil = 0;
   #isImpatient = false;
 
   /** Where one of several nodes does not answer, the next is asked. */
-  constructor(nodes: string | string[], { key, network, token, timeoutMs = 20_000 }: Options = {}) {
+  constructor(nodes: string | string[], { key, network, genesis, token, timeoutMs = 20_000 }: Options = {}) {
     this.#nodes = [nodes].flat().map(baseUrl);
     if (this.#nodes.length === 0) throw new TypeError("a client needs the URL of a node, like http://127.0.0.1:27500");
     if (!(timeoutMs > 0 && timeoutMs <= 2 ** 30)) throw new RangeError("timeoutMs must be between 1 and 2 ** 30");
     this.#timeoutMs = timeoutMs;
     this.#key = key;
-    this.#network = network;
+    const pinned = genesis === undefined ? undefined : networkOf(genesis);
+    if (pinned && (network ?? pinned) !== pinned) {
+      throw new RangeError(`the genesis is of network ${pinned}, not ${network}`);
+    }
+    this.#network = pinned ?? network;
+    this[VERIFIER] = new Verifier(pinned, {
+      urls: this.#nodes,
+      get: async (node, path, accept, silenceMs) => {
+        const limitMs = Math.min(silenceMs, timeoutMs);
+        return readWhole(await this.#open(node, path, {}, undefined, { Accept: accept }, limitMs), limitMs);
+      },
+      leave: (node) => this.#leave(node),
+    });
     this.#headers = token === undefined ? {} : { Authorization: `Bearer ${token}` };
   }
 
@@ -165,14 +190,16 @@ export class Client {
     return this.#key && toHex((this.#sender ??= ed25519.getPublicKey(this.#key)));
   }
 
-  /** A client for another network, with this one's key and timeout but without its token. */
+  /** A client for another network, with this one's key and timeout but not its token. It verifies if this one does. */
   forNetwork(nodes: string | string[], network: string): Client {
-    return new Client(nodes, { ...(this.#key && { key: this.#key }), network, timeoutMs: this.#timeoutMs });
+    const identity = this[VERIFIER].network ? { genesis: network } : { network };
+    return new Client(nodes, { ...(this.#key && { key: this.#key }), ...identity, timeoutMs: this.#timeoutMs });
   }
 
   /** A copy that gives each node only one attempt, unless a transaction may have arrived. */
   impatient(): Client {
-    const copy = new Client(this.#nodes, { ...(this.#key && { key: this.#key }), timeoutMs: this.#timeoutMs });
+    const [key, genesis, timeoutMs] = [this.#key, this[VERIFIER].network, this.#timeoutMs];
+    const copy = new Client(this.#nodes, { ...(key && { key }), ...(genesis && { genesis }), timeoutMs });
     Object.assign(copy.#headers, this.#headers);
     [copy.#network, copy.#isImpatient] = [this.#network, true];
     return copy;
@@ -209,13 +236,31 @@ export class Client {
 
   /** The bytes of a signed transaction. This works offline if the client was given the network's id. */
   async sign(operations: Operation[], options: Signing = {}): Promise<Uint8Array> {
-    if (options.lifetimeMs === undefined && this.#network !== undefined) this.#lifetimeMs ??= await this.#probe();
+    if (options.lifetimeMs === undefined && this.#network !== undefined) {
+      if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
+      else this.#lifetimeMs ??= (await this.#probe()) ?? LIFETIME_MS;
+    }
     return this.#sign(operations, options);
   }
 
+  /** Reads the lifetime limit and the chain's verified time, if they are due. */
+  async #readExpiryBasis(): Promise<void> {
+    if (performance.now() >= this.#expiryBasisUntil) {
+      this.#expiryBasisUntil = Infinity;
+      this.#expiryBasis = Promise.all([this.#probe(), this[VERIFIER].chainTime()]).then(([lifetimeMs, chainTime]) => {
+        // The limit is the node's word, but it cannot raise the lifetime above `LIFETIME_MS`.
+        [this.#lifetimeMs, this.#chainTime] = [lifetimeMs ?? this.#lifetimeMs, chainTime ?? this.#chainTime];
+        if (lifetimeMs === null || chainTime === null) this.#expiryBasisUntil = 0;
+        // The time of a chain that is ahead may be advancing.
+        else if (this.#chainTime > Date.now()) this.#expiryBasisUntil = performance.now() + lifetimeMs / 4;
+      });
+    }
+    await this.#expiryBasis;
+  }
+
   /** Asks each node once for the default lifetime, without insisting on an answer. */
-  async #probe(): Promise<number> {
-    for (const node of this.#nodes) {
+  async #probe(): Promise<number | null> {
+    for (const node of [...this.#nodes]) {
       try {
         const response = await this.#open(node, "/v1/network", {}, undefined, {}, PROBE_MS);
         return defaultLifetime(decodeObject(await readWhole(response, PROBE_MS)));
@@ -223,7 +268,7 @@ export class Client {
         continue;
       }
     }
-    return LIFETIME_MS;
+    return null;
   }
 
   async #sign(operations: Operation[], { memo = "", lifetimeMs }: Signing): Promise<Uint8Array> {
@@ -249,19 +294,31 @@ export class Client {
       try {
         return await this.#submitOnce(several, options);
       } catch (error) {
-        // A failed transaction is final, so another one cannot write twice.
         if (!(error instanceof Failed && error.detail === "locked" && (await backoff.wait()))) throw error;
+        // Another transaction cannot write twice only if this one has really failed.
+        const result = await this[VERIFIER].confirm(error.result, backoff.remainingMs);
+        if (result === null) throw error;
+        if (result.status === "applied") return result;
       }
     }
   }
 
   async #submitOnce(several: Operation[], options: Submitting): Promise<Result> {
+    if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
     const signed = await this.#sign(several, options);
     const lifetimeMs = this.#lifetimeMs ?? LIFETIME_MS;
     try {
       return await this.send(signed, options.wait);
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
+      if (this[VERIFIER].isEnabled) {
+        // No proof shows that a transaction is absent from the chain, so only the next write can be corrected.
+        if (["expired", "expiry_too_far"].includes(error.code)) {
+          await this[VERIFIER].requestFreshBlock(); // the chain may have been idle while the local clock is behind
+          this.#expiryBasisUntil = 0;
+        }
+        throw error;
+      }
       const isTooLong = error.code === "expiry_too_far" && options.lifetimeMs === undefined;
       const isFixed =
         error.code === "expired"
@@ -269,7 +326,8 @@ export class Client {
           : isTooLong && defaultLifetime(await this.network()) < lifetimeMs;
       if (!isFixed) throw error;
     }
-    // `Refused` means that no node has accepted the first transaction, so a second one cannot write twice.
+    // If the node is honest, no node has accepted the first transaction, so a second one cannot write twice.
+    this[VERIFIER].trustNode();
     return this.send(await this.#sign(several, options), options.wait);
   }
 
@@ -303,8 +361,8 @@ export class Client {
   }
 
   /**
-   * Brings a signed transaction to the network and answers where it stands. With "certified", a majority has signed by
-   * then that it stored it. To send one again is safe: it has an effect at most once.
+   * Brings a signed transaction to the network and answers where it stands. With "certified", a client that has the
+   * genesis verifies its receipt. To send one again is safe: it has an effect at most once.
    */
   async send(signed: Uint8Array, wait: Wait = "committed"): Promise<Result> {
     const id = toHex(hash("transaction", signed.subarray(0, -64)));
@@ -313,10 +371,29 @@ export class Client {
       const result: Result = await this.#json("/v1/transactions", { wait, timeout: "10" }, signed, hasArrived);
       if (result.id !== id) throw new Unsettled(signed); // the node speaks of another one
       hasArrived = true;
-      if (result.status === "failed") throw new Failed(result, operationsOf(signed));
       const isSettled = result.status === "applied" && (wait !== "certified" || result.certified);
-      if (isSettled || wait === "none") return result;
+      if (isSettled || result.status === "failed" || wait === "none") {
+        return this.#report(result, signed, wait, deadline - Date.now());
+      }
       if (Date.now() > deadline) throw new Unsettled(signed);
+    }
+  }
+
+  /** Turns a node's last answer into the result or the error of `send`. */
+  async #report(answer: Result, signed: Uint8Array, wait: Wait, timeoutMs: number): Promise<Result> {
+    const node = this.#nodes[0]!;
+    if (this[VERIFIER].isEnabled) answer.certified &&= false; // until a receipt proves it
+    const result = wait === "certified" ? await this[VERIFIER].confirm(answer, timeoutMs) : answer;
+    if (result === null) {
+      this.#leave(node); // it may have dropped the transaction
+      throw new Unsettled(signed);
+    }
+    if (result.status !== "failed") return result;
+    try {
+      throw new Failed(result, operationsOf(signed));
+    } catch (cause) {
+      // A `TypeError` from a malformed result would count as a transaction that was never delivered.
+      throw cause instanceof Failed ? cause : new Unsettled(signed, { cause });
     }
   }
 
@@ -472,6 +549,13 @@ export class Client {
         hasArrived ||= mayHaveArrived(error);
         isLacking = error instanceof Refused && error.code === "not_known_here";
         if (isLacking) lacking += 1;
+        if (body !== undefined && this.#isImpatient && error instanceof Refused) {
+          // `Shards` would sign again after these refusals, although the node has the transaction.
+          if (isPassing(error) || isLacking || ["locked", "wrong_shard"].includes(error.code)) {
+            hasArrived ||= this[VERIFIER].isEnabled;
+            this[VERIFIER].trustNode();
+          }
+        }
         // Silent nodes can use up the time. Every node still gets one attempt.
         const isHurried = this.#isImpatient && !(body !== undefined && hasArrived);
         const isOver = (isHurried || Date.now() > deadline) && attempts >= this.#nodes.length;
@@ -512,6 +596,9 @@ export class Client {
     const init = {
       headers: { ...this.#headers, ...headers, ...(body && { "Content-Type": "application/octet-stream" }) },
       ...(body && { method: "POST", body: body as Uint8Array<ArrayBuffer> }),
+      // After a redirect to a closed port, a transaction would seem never to have left this process.
+      ...(body && this[VERIFIER].isEnabled && { redirect: "manual" as const }),
+      ...(body && this[VERIFIER].isEnabled && this.#isImpatient && unrepeatable(body)),
     };
     const response = await request(node, path + sign + given.join("&"), init, timeoutMs);
     if (response.ok) return response;

@@ -5,7 +5,7 @@
  */
 
 import { Backoff } from "./backoff.js";
-import { type Client, Failed, Unsettled, isPassing } from "./client.js";
+import { type Client, Failed, Unsettled, VERIFIER, isPassing } from "./client.js";
 import { type Of, compare, decode, fromHex, joined, toHex } from "./encoding.js";
 import { type Operation, hash, readHeader } from "./ledger.js";
 import { put, remove, toBytes } from "./operations.js";
@@ -109,7 +109,7 @@ export class IntentRun {
 
   /** Carries the intent to its end. Resolves to the transaction that recorded the commit on the home ledger. */
   async run(timeoutMs: number): Promise<Result> {
-    let result: Result | undefined;
+    let result: Result | Aborted | undefined;
     for (let backoff = new Backoff(timeoutMs), isStale = false; !result; isStale = true) {
       try {
         if (isStale) await this.#refresh();
@@ -117,7 +117,9 @@ export class IntentRun {
         this.#decision ??= await this.#decide();
         const decision = this.#decision;
         await all(this.#parties.map((party) => this.#finish(party, decision)));
-        result = this.#decidedBy ?? (await this.#findDecision());
+        const decidedBy = this.#decidedBy ?? (await this.#findDecision());
+        // Built here, so that a `TypeError` from a malformed response cannot pass for an intent that was never sent.
+        result = decision === "commit" ? decidedBy : new Aborted(this.id, this.#refusal ?? "intent_expired", decidedBy);
       } catch (error) {
         if (!this.#mayHaveArrived) throw error;
         const isOutdated = error instanceof Failed && !PERMANENT.includes(error.detail ?? "");
@@ -126,8 +128,25 @@ export class IntentRun {
         if (!(isTemporary && (await backoff.wait()))) throw new InDoubt(this.id, error);
       }
     }
-    if (this.#decision !== "commit") throw new Aborted(this.id, this.#refusal ?? "intent_expired", result);
+    if (result instanceof Aborted) throw result;
     return result;
+  }
+
+  /**
+   * After `run`, resolves to whether a state proof confirms the decision that the nodes reported, and throws `InDoubt`
+   * if one contradicts it. A client that cannot verify believes the nodes.
+   */
+  async confirmDecision(timeoutMs: number): Promise<boolean> {
+    const verifier = this.home.client[VERIFIER];
+    if (!verifier.isEnabled) {
+      verifier.trustNode();
+      return true;
+    }
+    const record = await verifier.record(SYSTEM, `decision/${this.id}`, this.home.height!, timeoutMs);
+    if (record === null) return false;
+    const { decision } = decode(DecisionRecord, record);
+    if (decision === this.#decision) return true;
+    throw new InDoubt(this.id, `its decision is to ${decision}, but a node reported otherwise`);
   }
 
   /** Locks the keys on each ledger, until one refuses. */
@@ -190,7 +209,7 @@ export class IntentRun {
   async #findDecision(): Promise<Result> {
     for await (const { id } of this.home.client.history(`decision/${this.id}`, SYSTEM)) {
       const record = await this.home.client.transaction(id);
-      if (record) return record;
+      if (record) return this.home.client[VERIFIER].isEnabled ? { ...record, certified: false } : record;
     }
     throw new Error("the home ledger does not have the transaction of its decision");
   }

@@ -4,7 +4,7 @@
  * A `write-once` namespace needs nothing from this module: a second put throws `Failed` with `already_written`.
  */
 
-import { type Client, Failed, Refused } from "./client.js";
+import { type Client, Failed, Refused, VERIFIER } from "./client.js";
 import type { Operation } from "./ledger.js";
 import { checkedNamespace, put, require } from "./operations.js";
 import { Directory, segment } from "./owners.js";
@@ -103,6 +103,9 @@ export class OwnedKeys {
       return await this.client.submit(await this.operations.put(key, value, options), options);
     } catch (error) {
       if (!(error instanceof Failed) || error.operation?.[0] !== "require") throw error;
+      const result = await this.client[VERIFIER].confirm(error.result);
+      if (result === null) throw error;
+      if (result.status === "applied") return result;
     }
     // Another transaction has claimed the key meanwhile, perhaps for the same owner.
     return this.client.submit(put(key, value, this.namespace), options);

@@ -1,8 +1,8 @@
 /** A client for a sharded namespace, whose keys are spread over linked ledgers. */
 
-import { Client, Failed, Refused } from "./client.js";
+import { Client, Failed, Refused, VERIFIER } from "./client.js";
 import { compare, fromHex, toHex } from "./encoding.js";
-import { IntentRun } from "./intents.js";
+import { Aborted, InDoubt, IntentRun, type Leg } from "./intents.js";
 import type { Operation } from "./ledger.js";
 import { checkedNamespace, checkedOperations, put, remove, toBytes, toData } from "./operations.js";
 import type { Change, Data, Entry, Result } from "./responses.js";
@@ -12,6 +12,9 @@ import type { SubmitOptions } from "./submit.js";
 
 const LONGEST_VALUE = 128 * 1024;
 const PAGE_SIZE = 1000;
+
+/** Whether `Routes.retry` has the operations signed again after this failure. */
+const isTemporary = ({ detail }: Failed): boolean => detail === "locked" || detail === "wrong_shard";
 
 export type ShardOptions = RouteOptions;
 
@@ -86,7 +89,8 @@ export class Shards {
    * Applies operations atomically: as one transaction if their keys are on one shard, and otherwise as an intent.
    * Operations in other namespaces go to the ledger of the first client.
    *
-   * After `InDoubt` or `Unsettled`, they may still be applied. After any other error they had no effect.
+   * After `InDoubt` or `Unsettled`, they may still be applied. After any other error they had no effect, as a node
+   * reports it.
    */
   async apply(operations: Operation | Operation[], options: SubmitOptions = {}): Promise<Written> {
     if (!["committed", "certified"].includes(options.wait ?? "committed")) {
@@ -97,7 +101,9 @@ export class Shards {
     // Checked here, because a `TypeError` in an attempt would count as a broken connection.
     const checked = { ...options, memo: toBytes(options.memo ?? "", "a memo") };
     if (!Number.isFinite(options.lifetimeMs ?? 0)) throw new TypeError("lifetimeMs must be a number");
-    return this.#routes.retry((table) => this.#applyOnce(several, checked, table), options.lockTimeoutMs);
+    const result = await this.#routes.retry((table) => this.#applyOnce(several, checked, table), options.lockTimeoutMs);
+    if (result instanceof Failed) throw result;
+    return result;
   }
 
   /**
@@ -158,23 +164,38 @@ export class Shards {
     return groups;
   }
 
-  async #applyOnce(operations: Operation[], options: SubmitOptions, table: Table): Promise<Written> {
+  /** Throws a failure only if it is safe to sign the operations again, and returns any other. */
+  async #applyOnce(operations: Operation[], options: SubmitOptions, table: Table): Promise<Written | Failed> {
     const legs = [];
     for (const [network, stored] of this.#split(operations, table)) {
       legs.push({ network, client: await this.#routes.client(network), operations: stored });
     }
-    if (legs.length > 1) {
-      const run = await IntentRun.sign(legs, options.memo);
-      const shard = await this.#routes.shard(run.home.network);
-      return { shard, result: await run.run(this.#routes.timeoutMs), intent: run.id };
-    }
+    if (legs.length > 1) return this.#applyAsIntent(legs, options);
     const leg = legs[0]!;
     const shard = await this.#routes.shard(leg.network);
     try {
       return { shard, result: await leg.client.submit(leg.operations, { ...options, lockTimeoutMs: 0 }), intent: null };
     } catch (error) {
-      throw error instanceof Failed ? new Failed(error.result, operations) : error;
+      if (!(error instanceof Failed)) throw error;
+      const failed = new Failed(error.result, operations);
+      const result = isTemporary(failed) && (await leg.client[VERIFIER].confirm(failed.result, this.#routes.timeoutMs));
+      if (!result) return failed;
+      if (result.status === "failed") throw failed;
+      return { shard, result, intent: null };
     }
+  }
+
+  async #applyAsIntent(legs: Leg[], { memo, wait }: SubmitOptions): Promise<Written | Aborted> {
+    const [run, timeoutMs] = [await IntentRun.sign(legs, memo), this.#routes.timeoutMs];
+    const shard = await this.#routes.shard(run.home.network);
+    try {
+      const result = await run.run(timeoutMs);
+      if (wait !== "certified" || (await run.confirmDecision(timeoutMs))) return { shard, result, intent: run.id };
+    } catch (error) {
+      if (error instanceof Aborted && !(isTemporary(error) && (await run.confirmDecision(timeoutMs)))) return error;
+      throw error;
+    }
+    throw new InDoubt(run.id, "no node has proven its commit");
   }
 
   /** Pages that cover each of the buckets exactly once. It waits for buckets that are moving. */

@@ -1,6 +1,6 @@
 /** Submits transactions with asset instructions so that repeating one has no further effect. */
 
-import { type Client, Failed, Refused } from "./client.js";
+import { type Client, Failed, Refused, VERIFIER } from "./client.js";
 import { toHex } from "./encoding.js";
 import { combine, decodePuts, identity } from "./instructions.js";
 import type { Operation } from "./ledger.js";
@@ -38,13 +38,15 @@ export async function submitInstructions(
   } catch (error) {
     if (!(error instanceof Failed) || error.result.reason !== "requirement_failed") throw error;
     // Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
-    const earlier = await findEarlier(client, operations);
-    if (earlier) {
+    let earlier = await findEarlier(client, operations);
+    const isIdUsed = earlier !== null || error.detail === "id_used";
+    if (earlier && options.wait === "certified") {
+      if (client[VERIFIER].isEnabled) earlier = await proveEarlier(client, earlier.id, operations);
       // A receipt waits for a certificate, which covers all earlier blocks too.
-      if (options.wait === "certified" && !error.result.certified) await client.receipt(error.result.id);
-      return earlier;
+      else if (!error.result.certified) await client.receipt(error.result.id);
     }
-    if (error.detail !== "id_used") throw error;
+    if (earlier) return earlier;
+    if (!isIdUsed) throw error;
     // The id may have paid exactly this, in a transaction with other writes, so the advice is not simply to change it.
     const message = "the owner has already used this id; look up its instruction, because a new id could pay twice";
     throw new Failed({ ...error.result, detail_message: message }, operations);
@@ -80,6 +82,15 @@ async function findEarlier(client: Client, operations: Operation[]): Promise<App
   if (earlier === undefined) return null;
   const others = operations.filter(([kind], index) => kind !== "require" && !instructions.has(index));
   return others.length === 0 || (await hasWritten(client, earlier.id, others)) ? earlier : null;
+}
+
+/** The transaction `id`, if its receipt proves that it has made all the writes among `operations`. */
+async function proveEarlier(client: Client, id: string | null, operations: Operation[]): Promise<Applied | null> {
+  const receipt = id === null ? null : await client[VERIFIER].receipt(id);
+  if (receipt?.outcome[0] !== "applied") return null;
+  const done = new Set(receipt.transaction.body.operations.map(identity));
+  if (!operations.every((operation) => operation[0] === "require" || done.has(identity(operation)))) return null;
+  return { id, height: String(receipt.height), position: String(receipt.position), repeated: true };
 }
 
 async function hasWritten(client: Client, id: string | null, writes: Operation[]): Promise<boolean> {

@@ -27,6 +27,15 @@ export function neverConnected(error: unknown): boolean {
   return cause instanceof AggregateError || cause?.syscall === "connect" || codes.includes(reasonOf(error));
 }
 
+/**
+ * Options that keep `fetch` from repeating a request after status 421. If that second attempt found the port closed,
+ * `neverConnected` would be wrong. It is never true in a browser, which cannot stream a request over HTTP/1.1.
+ */
+export function unrepeatable(body: Uint8Array): object {
+  const isNodeJs = (globalThis as { process?: { versions?: { node?: string } } }).process?.versions?.node;
+  return isNodeJs ? { body: new Blob([body as Uint8Array<ArrayBuffer>]).stream(), duplex: "half" } : {};
+}
+
 async function within<T>(timeoutMs: number, work: Promise<T>): Promise<T> {
   let timer: ReturnType<typeof setTimeout> | undefined;
   const stalled = new Promise<never>((_, reject) => {

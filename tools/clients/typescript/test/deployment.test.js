@@ -192,6 +192,7 @@ test("the default lifetime fits the network", { skip: !QUIPU_SHORT_DIR }, async 
   const url = `http://${read("acme/node.toml").match(/^\[http\][^]*?^listen = "(.+?)"/m)[1]}`;
   const key = readKey(read("clerk-acme.key"));
   const write = put("typescript", "short");
+  assert.equal((await new Client(url, { key, genesis: read("genesis.toml") }).submit(write)).status, "applied");
   for (const network of [undefined, (await new Client(url).network()).network]) {
     assert.equal((await new Client(url, { key, network }).submit(write)).status, "applied");
     const client = new Client(url, { key, network });

@@ -21,8 +21,8 @@ const NINES = "9".repeat(36);
 
 const { QUIPU_POLICIES_NODE: NODE, QUIPU_POLICIES_DIR: DIR } = process.env;
 const live = { skip: !NODE && "QUIPU_POLICIES_NODE names no network", timeout: 300_000 };
-const connect = (member) =>
-  new quipu.Client(NODE, { key: quipu.readKey(readFileSync(join(DIR, `${member}.key`), "utf8")) });
+const connect = (member, genesis) =>
+  new quipu.Client(NODE, { key: quipu.readKey(readFileSync(join(DIR, `${member}.key`), "utf8")), genesis });
 
 async function take(items, count = Infinity) {
   const found = [];
@@ -263,6 +263,13 @@ test("the payer voids an expired hold", live, async (t) => {
     postings.map(({ kind, available }) => `${kind} ${available}`),
     ["void 100.00"],
   );
+
+  // With the genesis, a node cannot pass off another transaction as the certified one.
+  const wary = new Asset(connect("alice", readFileSync(join(DIR, "net/genesis.toml"), "utf8")), "cash", alice.name);
+  const repeat = () => wary.void("ts-brief", { payer: "alice", wait: "certified" });
+  assert.equal((await repeat()).repeated, true);
+  t.mock.method(wary.client, "find", async (path) => ({ ...(await alice.client.find(path)), transaction: hold.id }));
+  await refused("id_used", repeat());
 
   // The node answers before the repetition is certified.
   t.mock.method(alice.client, "submit", () => Promise.reject(new quipu.Failed({ ...result, certified: false })));

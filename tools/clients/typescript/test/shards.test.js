@@ -12,12 +12,14 @@ import * as quipu from "quipu-client";
 import { Backoff } from "../dist/backoff.js";
 import { IntentRun } from "../dist/intents.js";
 import { decodeBuckets, encodeBuckets } from "../dist/ring.js";
+import { LOCKED, claim, refuse, startGateway } from "./gateway.js";
 
 const { Client, Shards, bucketOf, fromHex, put, remove, require, ringOwners, storedKey, toHex } = quipu;
 const { QUIPU_SHARDS_NODE: NODE, QUIPU_SHARDS_DIR: DIR } = process.env;
 const live = { skip: !NODE && "QUIPU_SHARDS_NODE names no network", timeout: 600_000 };
+const read = (name) => readFileSync(join(DIR, "net", name), "utf8");
 const client = (options) =>
-  new Client(NODE, { key: quipu.readKey(readFileSync(join(DIR, "net/client.key"), "utf8")), ...options });
+  new Client(NODE, { key: quipu.readKey(read("client.key")), genesis: read("shard1/genesis.toml"), ...options });
 const numbered = (prefix, length) => Array.from({ length }, (_, index) => prefix + String(index).padStart(3, "0"));
 const values = (router, keys) => Promise.all(keys.map(async (key) => (await router.get(key))?.value));
 const putAll = (keys, value) => keys.map((key) => put(key, value));
@@ -98,7 +100,7 @@ test("keys are written, read and scanned in order", live, async (t) => {
 test("intents are atomic under contention", live, async () => {
   const router = new Shards(client());
   const keys = await spread(router, "ts/pair/");
-  assert.match((await router.apply(putAll(keys, "0"))).intent, /^[0-9a-f]{64}$/);
+  assert.match((await router.apply(putAll(keys, "0"), { wait: "certified" })).intent, /^[0-9a-f]{64}$/);
   for (const stale of keys) {
     const attempt = router.apply([require(stale, "absent"), ...putAll(keys, "lost")]);
     await assert.rejects(attempt, { name: "Aborted", detail: "condition_failed" });
@@ -157,6 +159,50 @@ test("locked writes are signed again", live, async (t) => {
   assert.deepEqual(await values(router, keys), ["plain", "routed"]);
 });
 
+test("a lying gateway of another shard gets one signature", live, async (t) => {
+  const { shards } = await client().ask("/v1/shards/default");
+  const gateway = await startGateway(t, shards.find(({ name }) => name === "shard2").urls[0]);
+  const router = new Shards(client(), "default", { urls: { shard2: gateway.url } });
+  const keys = await spread(router, "ts/lie/");
+  const key = keys[(await router.shardOf(keys[0])).name === "shard2" ? 0 : 1];
+  const cases = [
+    [{ POST: claim({ ...LOCKED, detail: "wrong_shard" }) }, "applied"],
+    [{ POST: refuse(503, "busy") }, "applied"],
+    [{ POST: refuse(409, "wrong_shard") }, "Unsettled"],
+    [{ POST: refuse(421, "misdirected") }, "Refused"],
+    [{ POST: refuse(302, "moved") }, "Refused"],
+    [{ POST: claim({ ...LOCKED, instructions: 1 }) }, "Unsettled"],
+    [{ POST: claim(LOCKED), "/receipt": () => [200, ""] }, "Failed"],
+  ];
+  for (const [number, [lies, expected]] of cases.entries()) {
+    await t.test(`lie ${number}`, async () => {
+      Object.assign(gateway.lies, lies);
+      gateway.signed.clear();
+      const outcome = await router.put(key, "once").catch((error) => error);
+      assert.deepEqual([gateway.signed.size, outcome.name ?? outcome.result.status], [1, expected]);
+    });
+  }
+});
+
+test("a lie about a decision is not believed", live, async (t) => {
+  const router = new Shards(client());
+  const keys = await spread(router, "ts/decision/");
+  // The intent commits, but the nodes report an abort, which they cannot prove.
+  const [{ run }, real] = [IntentRun.prototype, fetch];
+  let hasEnded = false;
+  t.mock.method(globalThis, "fetch", async (url, init) => {
+    hasEnded &&= url.includes("/v1/proof/");
+    return hasEnded ? new Response("forged") : real(url, init);
+  });
+  const { mock } = t.mock.method(IntentRun.prototype, "run", async function (timeoutMs) {
+    const result = await run.call(this, timeoutMs);
+    hasEnded = true;
+    throw new quipu.Aborted(this.id, "locked", result);
+  });
+  await assert.rejects(router.apply(putAll(keys, "once"), { lockTimeoutMs: 2000 }), { name: "Aborted" });
+  assert.equal(mock.callCount(), 1);
+});
+
 test("other shards get no token, and must be the right ledger", live, async (t) => {
   const { mock } = t.mock.method(globalThis, "fetch");
   async function tokens(options) {
@@ -172,7 +218,8 @@ test("other shards get no token, and must be the right ledger", live, async (t) 
 });
 
 test("shards change under a running client", live, async () => {
-  const [router, ...idle] = Array.from({ length: 4 }, () => new Shards(client()));
+  const router = new Shards(client());
+  const idle = Array.from({ length: 3 }, () => new Shards(client({ genesis: undefined })));
   const [first] = await Promise.all([router, ...idle].map((old) => old.ring()));
   const keys = numbered("ts/move/", 60);
   const expected = new Map(keys.map((key) => [key, "old"]));

@@ -5,8 +5,8 @@ import os
 import ssl
 import urllib.error
 import urllib.request
-from collections.abc import Generator, Iterable, Iterator, Mapping
-from typing import IO, Any, Literal, NamedTuple, TypeAlias, type_check_only
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from typing import IO, Any, Literal, NamedTuple, TypeAlias, TypeVar, type_check_only
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
@@ -16,6 +16,7 @@ from .responses import Operation as _Operation
 from .verify import Error as Error
 from .verify import Wrong as Wrong
 
+_T = TypeVar("_T")
 _Bytes: TypeAlias = bytes | bytearray | memoryview
 _Data: TypeAlias = str | _Bytes
 _Path: TypeAlias = str | os.PathLike[str]
@@ -155,6 +156,7 @@ class Client:
     lifetime: float | None
     chain_time: float
     _is_impatient: bool
+    _zero: Any
     def __init__(
         self,
         *nodes: str,
@@ -163,6 +165,7 @@ class Client:
         token: str | None = None,
         ca: _Path | None = None,
         timeout: float = 20,
+        genesis: _Path | None = None,
     ) -> None: ...
     def network(self) -> Network: ...
     def network_id(self) -> str: ...
@@ -230,6 +233,15 @@ class Client:
     ) -> http.client.HTTPResponse: ...
     def trusts_none(self, untrusted: set[str], error: Exception) -> bool: ...
     def next_node(self) -> None: ...
+
+    # Verification, for the other modules of the package.
+    def _verifies(self) -> bool: ...
+    def _trust_node(self) -> None: ...
+    def _confirm(self, result: Result, timeout: float) -> Result | None: ...
+    def _verified_receipt(self, id: str, timeout: float) -> _ProvenReceipt | None: ...
+    def _first_valid(
+        self, path: str, check: Callable[[bytes], _T], timeout: float = 0, *, raw: bool = True, **query: object
+    ) -> _T | None: ...
 
 # Building blocks of the above.
 

@@ -90,6 +90,26 @@ class IntentRun:
             raise Aborted(self.id, self._refusal or "intent_expired", result)
         return result
 
+    def confirm_decision(self, timeout: float) -> bool:
+        """After `run`, returns whether a state proof confirms the decision that the nodes reported, and raises
+        `InDoubt` if one contradicts it. A client that cannot verify believes the nodes."""
+        home, key = self._clients[self.home], f"decision/{self.id}"
+        if not home._verifies():
+            home._trust_node()
+            return True
+
+        def check(data: bytes) -> Any:
+            _, entries, *_ = verify.check_state_proof(data, home._zero)
+            entry = entries.get(verify.state_key_of(_SYSTEM, key.encode()))
+            verify.expect(entry, "it does not show the intent's decision")
+            return verify.decode(verify.DecisionRecord, entry[0]).decision
+
+        path = f"/v1/proof/{_SYSTEM}/{quipu.in_url(key)}"
+        proven = home._first_valid(path, check, timeout, at=self._heights.get(self.home))
+        if proven not in (None, self._decision):
+            raise InDoubt(self.id, f"its decision is to {proven}, but a node reported otherwise")
+        return proven is not None
+
     def prepare(self) -> None:
         """Locks the keys on each ledger, until one refuses."""
         for network in self._ledgers:
@@ -145,6 +165,8 @@ class IntentRun:
         home = self._clients[self.home]
         for change in home.history(f"decision/{self.id}", _SYSTEM):
             if record := home.transaction(change["id"]):
+                if home._verifies():
+                    record["certified"] = False  # no receipt has been verified
                 return record
         raise quipu.BadResponse("the home ledger does not have the transaction of its decision")
 

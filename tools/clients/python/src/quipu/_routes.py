@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import quipu
+from quipu import verify
 from quipu._ring import BUCKETS, Ring, decode_buckets
 
 T = TypeVar("T")
@@ -43,6 +44,20 @@ def impatient(client: quipu.Client) -> quipu.Client:
     other = copy.copy(client)
     other.nodes, other._is_impatient = list(client.nodes), True
     return other
+
+
+def _fetch_block_zero(client: quipu.Client, network: str, name: str) -> Any:
+    """Block 0 of a ledger. Any node can supply it, because the network id is a hash of its content."""
+
+    def check(data: bytes) -> Any:
+        block = verify.read_block(data)
+        genesis = verify.encode(verify.Genesis, (block.header.version, name, block.header.time, block.membership))
+        verify.expect(verify.H("network", genesis).hex() == network, "it is the genesis of another network")
+        return verify.read_block(verify.block_zero(bytes.fromhex(network), verify.decode(verify.Genesis, genesis)))
+
+    if (zero := client._first_valid("/v1/blocks/0", check)) is None:
+        raise quipu.CutOff(f"{client.nodes[0]}/v1/blocks/0")
+    return zero
 
 
 class Routes:
@@ -83,7 +98,8 @@ class Routes:
             link = self._links.get(network, Link(network, network, []))
             link = link._replace(urls=self._urls.get(network) or self._urls.get(link.name) or link.urls)
             client = self._connect(link) if self._connect else None
-            self._add(network, link.name, client or self._default_client(link))
+            needs_genesis = client is None and self._client._verifies()
+            self._add(network, link.name, client or self._default_client(link), needs_genesis)
         return self._shards[network]
 
     def client(self, network: str) -> quipu.Client:
@@ -151,12 +167,14 @@ class Routes:
         client.tls = self._client.tls
         return client
 
-    def _add(self, network: str, name: str | None, client: quipu.Client) -> None:
+    def _add(self, network: str, name: str | None, client: quipu.Client, needs_genesis: bool = False) -> None:
         # Another ledger would report the shard's keys as absent.
         hasty = client if name is None else impatient(client)
         found = hasty.network()
         if found["network"] != network:
             raise NoRoute(f"{client.nodes[0]} is a node of network {found['network']}, not {network}; correct its URL")
         client.id = client.id or network
+        if needs_genesis:
+            client._zero = _fetch_block_zero(hasty, network, found["name"])
         self._hasty[network] = impatient(client)
         self._shards[network] = Shard(network, name or found["name"], client)

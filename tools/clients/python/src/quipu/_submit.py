@@ -33,10 +33,14 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
     except quipu.Failed as failed:
         # Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
         if failed.result["reason"] == "requirement_failed" and (earlier := _find_earlier(client, operations)):
-            if options.get("wait") == "certified" and not failed.result["certified"]:
-                client.receipt(failed.result["id"])  # waits for a certificate, which covers all earlier blocks too
-            return earlier
-        if failed.detail != "id_used":
+            if options.get("wait") == "certified":
+                if client._verifies():
+                    earlier = _prove_earlier(client, earlier["id"], operations)
+                elif not failed.result["certified"]:
+                    client.receipt(failed.result["id"])  # waits for a certificate, which covers all earlier blocks too
+            if earlier:
+                return earlier
+        elif failed.detail != "id_used":
             raise
         result = failed.result.copy()
         result["detail_message"] = _ID_USED
@@ -70,6 +74,16 @@ def _find_earlier(client: quipu.Client, operations: list[Operation]) -> Applied 
         return None
     height, position = first["version"]["height"], first["version"]["position"]
     return {"id": first["transaction"], "height": height, "position": position, "repeated": True}
+
+
+def _prove_earlier(client: quipu.Client, id: str | None, operations: list[Operation]) -> Applied | None:
+    """The transaction `id`, if its receipt proves that it has made all the writes among `operations`."""
+    receipt = None if id is None else client._verified_receipt(id, quipu.PATIENCE)
+    if receipt is None or receipt.outcome[0] != "applied":
+        return None
+    if not all(write in receipt.transaction.body.operations for write in operations if write[0] != "require"):
+        return None
+    return {"id": id, "height": str(receipt.place[0]), "position": str(receipt.place[1]), "repeated": True}
 
 
 def _has_written(client: quipu.Client, id: str | None, writes: list[Operation]) -> bool:

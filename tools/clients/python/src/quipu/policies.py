@@ -84,6 +84,10 @@ class OwnedKeys:
         except quipu.Failed as failed:
             if failed.operation is None or failed.operation[0] != "require":
                 raise
+            if (result := self.client._confirm(failed.result, quipu.PATIENCE)) is None:
+                raise
+            if result["status"] == "applied":
+                return result
         # Another transaction has claimed the key meanwhile, perhaps for the same owner.
         return self.client.submit(quipu.put(key, value, self.namespace), **options)
 

@@ -1,6 +1,6 @@
 """A client for a sharded namespace, whose keys are spread over linked ledgers.
 
-    shards = Shards(quipu.Client("http://127.0.0.1:27500", key=quipu.read_key("net/client.key")))
+    shards = Shards(quipu.Client("http://127.0.0.1:27500", key=quipu.read_key("net/client.key"), genesis="net/shard1"))
     written = shards.put("greeting", "hello")
     shards.get("greeting")["value"]  # "hello"
     written.shard.client.receipt(written.result["id"])
@@ -36,6 +36,8 @@ __all__ = [
 
 _LONGEST_VALUE = 128 * 1024
 _PAGE_SIZE = 1000
+# Details of a failure after which `Routes.retry` has the operations signed again.
+_TEMPORARY = ("locked", "wrong_shard")
 
 
 class ShardEntry(Entry):
@@ -109,13 +111,17 @@ class Shards:
         """Applies operations atomically: as one transaction if their keys are on one shard, and otherwise as an intent.
         Operations in other namespaces go to the ledger of the first client.
 
-        After `InDoubt` or `quipu.Unsettled`, they may still be applied. After any other error they had no effect."""
+        After `InDoubt` or `quipu.Unsettled`, they may still be applied. After any other error they had no effect,
+        as a node reports it."""
         if options.get("wait", "committed") not in ("committed", "certified"):
             raise quipu.InvalidValue('wait must be "committed" or "certified", because a shard may refuse the keys')
         lock_timeout = quipu._checked_seconds(options.get("lock_timeout"), "lock_timeout")
         if not (flat := quipu._flattened(operations)):
             raise quipu.InvalidValue("a transaction needs at least one operation")
-        return self._routes.retry(partial(self._apply_once, flat, options), lock_timeout)
+        outcome = self._routes.retry(partial(self._apply_once, flat, options), lock_timeout)
+        if isinstance(outcome, quipu.Failed):
+            raise outcome
+        return outcome
 
     def scan(self, prefix: Data = "", *, end: Data | None = None, reverse: bool = False) -> Iterator[ShardEntry]:
         """All keys that begin with `prefix`, in order. It raises an error rather than leave out a bucket. It is no
@@ -155,17 +161,35 @@ class Shards:
             legs.setdefault(network, []).append((kind, (namespace, key, *rest)))
         return legs
 
-    def _apply_once(self, operations: list[Operation], options: Options) -> Written:
+    def _apply_once(self, operations: list[Operation], options: Options) -> Written | quipu.Failed:
+        """Raises a failure only if it is safe to sign the operations again, and returns any other."""
         legs = self._split(operations)
         if len(legs) > 1:
-            run = IntentRun(legs, self._routes.client, options.get("memo", b""))
-            return Written(self._routes.shard(run.home), run.run(self._routes.timeout), run.id)
+            return self._apply_as_intent(legs, options)
         [(network, stored)] = legs.items()
         once: Options = {**options, "lock_timeout": 0}
+        shard, client = self._routes.shard(network), self._routes.client(network)
         try:
-            return Written(self._routes.shard(network), self._routes.client(network).submit(stored, **once), None)
-        except quipu.Failed as failed:
-            raise quipu.Failed(failed.result, operations) from None
+            return Written(shard, client.submit(stored, **once), None)
+        except quipu.Failed as error:
+            failed = quipu.Failed(error.result, operations)
+        if failed.detail not in _TEMPORARY or not (result := client._confirm(failed.result, self._routes.timeout)):
+            return failed
+        if result["status"] == "failed":
+            raise failed
+        return Written(shard, result, None)
+
+    def _apply_as_intent(self, legs: dict[str, list[Operation]], options: Options) -> Written | Aborted:
+        run, timeout = IntentRun(legs, self._routes.client, options.get("memo", b"")), self._routes.timeout
+        try:
+            written = Written(self._routes.shard(run.home), run.run(timeout), run.id)
+        except Aborted as aborted:
+            if aborted.detail in _TEMPORARY and run.confirm_decision(timeout):
+                raise
+            return aborted
+        if options.get("wait") == "certified" and not run.confirm_decision(timeout):
+            raise InDoubt(run.id, "no node has proven its commit")
+        return written
 
     def _scan(self, prefix: bytes, end: bytes | None, reverse: bool) -> Iterator[ShardEntry]:
         query = {"prefix": prefix, "end": end, "reverse": "true" if reverse else None, "limit": _PAGE_SIZE}
