@@ -12,6 +12,7 @@ pub(crate) mod intents;
 pub(crate) mod json;
 pub(crate) mod progress;
 pub(crate) mod table;
+pub(crate) mod tolerance;
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};

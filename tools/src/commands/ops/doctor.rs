@@ -80,7 +80,8 @@ impl Diagnosis {
     }
 
     fn text(&self) -> String {
-        let line = format!("{:<9} {:<14} {}", self.status.name(), self.check, self.detail);
+        let detail = self.detail.replace('\n', &format!("\n{:<25}", ""));
+        let line = format!("{:<9} {:<14} {detail}", self.status.name(), self.check);
         if self.advice.is_empty() {
             return line;
         }

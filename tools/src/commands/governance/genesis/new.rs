@@ -16,6 +16,7 @@ use serde_json::json;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};
+use crate::output::tolerance::Tolerance;
 
 /// Assemble the files of all organisations into a genesis, which each organisation then signs.
 #[derive(Args, Debug)]
@@ -81,6 +82,11 @@ impl New {
         let missing = super::missing_signers(&document);
         let json = json!({"network": network, "file": self.out, "missing": missing});
         output.data(&json, format!("{}: network {network}", self.out.display()))?;
+        let tolerance = Tolerance::of(genesis.membership());
+        output.note(&tolerance);
+        if let Some(warning) = tolerance.warning() {
+            output.note(format_args!("warning: {warning}"));
+        }
         output.note(format_args!(
             "next, each organisation reviews it and runs `quipu genesis sign`: {}",
             missing.join(", ")

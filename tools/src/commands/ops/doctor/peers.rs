@@ -16,6 +16,7 @@ use quipu_node::start::PreparedNode;
 use super::{Diagnosis, links};
 use crate::error::CliError;
 use crate::output::format::time_text;
+use crate::output::tolerance::Tolerance;
 use crate::rpc::connectivity::{Connectivity, NodeReport};
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{block_on, endpoints};
@@ -42,7 +43,7 @@ pub(super) fn run_checks(
 ) -> Result<Vec<Diagnosis>, CliError> {
     let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
     let (contacts, settings) = (&prepared.config.contacts, ClientSettings::default);
-    let (probes, chain_time) = block_on(async {
+    let (probes, chain_time, tolerance) = block_on(async {
         let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
         let bootstrap_client = Client::for_network(network, &key, settings())?;
         bootstrap_client.resolve_names().await;
@@ -63,7 +64,7 @@ pub(super) fn run_checks(
         };
         client.close().await;
         bootstrap_client.close().await;
-        Ok((probes, chain_time))
+        Ok((probes, chain_time, Tolerance::of(&membership)))
     })?;
     let reports = probes.iter().map(|probe| NodeReport {
         slot: probe.node.slot,
@@ -93,6 +94,10 @@ pub(super) fn run_checks(
     diagnoses.extend(chain_time.and_then(check_chain_time));
     diagnoses.extend(check_versions(&own, &others));
     diagnoses.extend(links::run_checks(&connectivity, &voters));
+    diagnoses.push(match tolerance.warning() {
+        Some(advice) => Diagnosis::warning("trust", tolerance.to_string(), advice),
+        None => Diagnosis::passed("trust", tolerance.to_string()),
+    });
     Ok(diagnoses)
 }
 

@@ -1,0 +1,139 @@
+//! How many faulty voters and organisations a network tolerates. `docs/security.md` explains the numbers.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use quipu_ledger::membership::Membership;
+use quipu_ledger::quorum::majority;
+
+/// What the voters of one membership tolerate.
+pub(crate) struct Tolerance {
+    /// For each voter set, the number of voters of each organisation, largest first. There are two sets while the voters
+    /// change.
+    sets: Vec<Vec<usize>>,
+    organisations: usize,
+    approvals: u32,
+    has_certificates: bool,
+}
+
+impl Tolerance {
+    pub(crate) fn of(membership: &Membership) -> Self {
+        let sets = [
+            Vec::from_iter(membership.voters()),
+            Vec::from_iter(&membership.outgoing),
+        ];
+        let sets = sets.into_iter().filter(|voters| !voters.is_empty()).map(|voters| {
+            let mut counts = BTreeMap::<&str, usize>::new();
+            for voter in voters {
+                let count = counts.entry(&voter.organisation).or_default();
+                *count = count.saturating_add(1);
+            }
+            let mut counts = Vec::from_iter(counts.into_values());
+            counts.sort_unstable_by(|left, right| right.cmp(left));
+            counts
+        });
+        Self {
+            sets: sets.collect(),
+            organisations: membership.organisations.len(),
+            approvals: membership.parameters.approvals,
+            has_certificates: membership.parameters.certificates,
+        }
+    }
+
+    /// Why one of several organisations controls the network, and what to do about it.
+    pub(crate) fn warning(&self) -> Option<&'static str> {
+        let has_quorum = |set: &Vec<usize>| set.first() >= Some(&majority(set.iter().sum()));
+        if self.organisations < 2 {
+            None
+        } else if self.sets.iter().any(has_quorum) {
+            Some("one organisation runs a majority of the voters; spread the voters over more organisations")
+        } else {
+            (self.approvals == 1).then_some("one organisation alone can change the membership; require more approvals")
+        }
+    }
+
+    /// The numbers of voters and of organisations that may be faulty: for receipts not to conflict, for an honest voter
+    /// to check each certified block, and for writes to go on.
+    fn rows(&self) -> [(usize, usize); 3] {
+        // Two quorums share two voters if the number of voters is even, and otherwise one.
+        let is_changing = self.sets.len() > 1;
+        [
+            self.row(|voters| usize::from(voters.is_multiple_of(2) && !is_changing)),
+            self.row(|voters| majority(voters).saturating_sub(1)),
+            self.row(|voters| voters.saturating_sub(majority(voters))),
+        ]
+    }
+
+    /// `faulty` gives the tolerated number of voters for the size of a voter set.
+    fn row(&self, faulty: impl Fn(usize) -> usize) -> (usize, usize) {
+        let rows = self.sets.iter().map(|set| {
+            let voters = faulty(set.iter().sum());
+            let fitting = set
+                .iter()
+                .scan(voters, |left, count| left.checked_sub(*count).map(|rest| *left = rest));
+            (voters, fitting.count())
+        });
+        let smallest = rows.reduce(|one, other| (one.0.min(other.0), one.1.min(other.1)));
+        smallest.unwrap_or_default()
+    }
+}
+
+impl fmt::Display for Tolerance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let count = |count: usize| format!("{count} whole organisation{}", if count == 1 { "" } else { "s" });
+        let [receipts, validity, liveness] = self.rows().map(|(voters, organisations)| match voters {
+            0 => "no voter is".to_owned(),
+            1 => format!("at most 1 voter ({}) is", count(organisations)),
+            _ => format!("at most {voters} voters ({}) are", count(organisations)),
+        });
+        if self.has_certificates {
+            writeln!(f, "no two receipts conflict if {receipts} dishonest")?;
+            writeln!(f, "an honest voter checks each certified block if {validity} dishonest")?;
+        } else {
+            writeln!(f, "without certificates, the network tolerates no dishonest node")?;
+        }
+        write!(f, "writes go on if {liveness} down or denied")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tolerance(sets: &[&[usize]], approvals: u32) -> Tolerance {
+        Tolerance {
+            sets: sets.iter().map(|set| set.to_vec()).collect(),
+            organisations: sets[0].len(),
+            approvals,
+            has_certificates: true,
+        }
+    }
+
+    #[test]
+    fn the_numbers_for_one_to_seven_voters_are_those_of_the_manual() {
+        let manual = include_str!("../../../docs/security.md");
+        for (row, formula) in ["2q - n - 1", "q - 1", "n - q"].into_iter().enumerate() {
+            let cells = (1..=7).map(|voters| {
+                let (voters, organisations) = tolerance(&[&vec![1; voters]], 2).rows()[row];
+                assert_eq!(voters, organisations);
+                format!(" {voters} |")
+            });
+            let line = format!("| `{formula}` |{}\n", String::from_iter(cells));
+            assert!(manual.contains(&line), "{line}");
+        }
+    }
+
+    #[test]
+    fn the_largest_organisations_and_the_weaker_voter_set_count() {
+        assert_eq!(tolerance(&[&[2, 1, 1]], 2).rows(), [(1, 0), (2, 1), (1, 0)]);
+        assert_eq!(tolerance(&[&[1; 6], &[1; 4]], 2).rows(), [(0, 0), (2, 2), (1, 1)]);
+    }
+
+    #[test]
+    fn it_warns_if_one_of_several_organisations_is_in_control() {
+        assert_eq!(tolerance(&[&[3]], 1).warning(), None);
+        assert_eq!(tolerance(&[&[2, 1, 1]], 2).warning(), None);
+        assert!(tolerance(&[&[2, 1]], 2).warning().unwrap().contains("majority"));
+        assert!(tolerance(&[&[1, 1, 1]], 1).warning().unwrap().contains("approvals"));
+    }
+}
