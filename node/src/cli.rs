@@ -62,7 +62,7 @@ enum Command {
     /// the state.
     ///
     /// SIGTERM and SIGINT stop the node; a leader first tries to transfer leadership. SIGHUP reloads the TLS
-    /// certificates, tokens and log filter. Other changes to node.toml take effect at the next start.
+    /// certificates, tokens, log filter and deny list. Other changes to node.toml take effect at the next start.
     Run {
         /// The node's directory, which must contain the network's genesis.toml
         #[arg(long)]

@@ -5,6 +5,7 @@
 
 mod admin;
 mod archive;
+mod deny;
 mod extra;
 pub mod http;
 mod invalid;

@@ -6,8 +6,10 @@
 //! layer closes connections that are no longer allowed.
 
 pub mod addresses;
+pub(crate) mod deny;
 pub mod keyring;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,6 +21,7 @@ use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::{Membership, Node, NodeRole};
 use tokio::sync::watch;
 
+use self::deny::DenyList;
 use crate::network::{ConnectionDirectory, PeerAddress};
 use crate::telemetry::status;
 
@@ -39,6 +42,7 @@ pub struct MembershipAt {
 pub struct CurrentMembership {
     membership: watch::Receiver<Arc<Membership>>,
     contacts: Arc<[SeedNode]>,
+    deny: DenyList,
 }
 
 impl CurrentMembership {
@@ -48,6 +52,7 @@ impl CurrentMembership {
         Self {
             membership: watch::channel(membership).1,
             contacts: Arc::default(),
+            deny: DenyList::default(),
         }
     }
 
@@ -60,6 +65,10 @@ impl CurrentMembership {
     /// The addresses that this node's configuration has for other nodes.
     pub(crate) fn contacts(&self) -> &[SeedNode] {
         &self.contacts
+    }
+
+    pub(crate) const fn deny(&self) -> &DenyList {
+        &self.deny
     }
 }
 
@@ -95,6 +104,9 @@ pub struct MembershipPublisher {
     members: watch::Sender<Arc<Membership>>,
     directory: watch::Sender<Arc<ConnectionDirectory>>,
     contacts: Arc<[SeedNode]>,
+    deny: DenyList,
+    /// The keys that `deny` had when it was last checked for a change.
+    denied_keys: Arc<[PublicKey]>,
     committed: MembershipAt,
     /// The appended membership that is not committed yet, if any.
     next: Option<Arc<Membership>>,
@@ -114,6 +126,8 @@ impl MembershipPublisher {
             members: watch::Sender::new(Arc::clone(&committed.membership)),
             directory: watch::Sender::new(Arc::default()),
             contacts: Arc::default(),
+            deny: DenyList::default(),
+            denied_keys: Arc::default(),
             committed,
             next: None,
             from_peers,
@@ -130,12 +144,20 @@ impl MembershipPublisher {
         self
     }
 
+    /// Keeps the nodes in `deny` from connecting. [`Self::tick`] applies changes of the list.
+    pub(crate) fn with_deny(mut self, deny: &DenyList) -> Self {
+        self.deny = deny.clone();
+        self.tick();
+        self
+    }
+
     /// Returns a handle that follows the last committed membership.
     #[must_use]
     pub fn members(&self) -> CurrentMembership {
         CurrentMembership {
             membership: self.members.subscribe(),
             contacts: Arc::clone(&self.contacts),
+            deny: self.deny.clone(),
         }
     }
 
@@ -199,8 +221,13 @@ impl MembershipPublisher {
         }
     }
 
-    /// Ends the previous membership's grace period when it is due. Call it periodically.
+    /// Ends the previous membership's grace period when it is due, and applies a new deny list. Call it periodically.
     pub fn tick(&mut self) {
+        if std::mem::replace(&mut self.denied_keys, self.deny.keys()) != self.denied_keys {
+            self.publish();
+            self.deny
+                .log_effect(&self.from_peers.as_ref().unwrap_or(&self.committed).membership);
+        }
         if self.former.take_if(|(_, until)| *until <= Instant::now()).is_some() {
             self.publish();
         }
@@ -214,10 +241,17 @@ impl MembershipPublisher {
         let nodes = [committed, self.next.as_ref(), from_peers, former];
         let nodes: Vec<&Arc<Membership>> = nodes.into_iter().flatten().collect();
         let members = [committed, from_peers].into_iter().flatten();
-        let directory = ConnectionDirectory {
+        let mut directory = ConnectionDirectory {
             peers: peer_addresses(&nodes, &self.contacts, self.own.slot),
             members: members.flat_map(|membership| client_keys(membership)).collect(),
         };
+        let denied: BTreeSet<Slot> = nodes
+            .iter()
+            .flat_map(|membership| self.deny.slots(membership))
+            .collect();
+        for peer in directory.peers.extract_if(.., |peer| denied.contains(&peer.slot)) {
+            directory.members.remove(&peer.key);
+        }
         self.directory.send_replace(Arc::new(directory));
     }
 }

@@ -40,6 +40,7 @@ use crate::config::{
     self, ConfigError, ConfigFile, DATA_DIR, ExtraSections, GENESIS_FILE, KEY_FILE, NEXT_KEY_FILE, node_dir,
 };
 use crate::inbox::ExitReason;
+use crate::membership::deny::DenyList;
 use crate::network::NetworkError;
 use crate::start::reload::SharedCredentials;
 use crate::storage::watermark::WatermarkError;
@@ -180,12 +181,18 @@ pub struct PreparedNode {
     /// The incarnation of the data directory.
     pub incarnation: Incarnation,
     pub(crate) credentials: SharedCredentials,
+    deny: DenyList,
     key: SecretKey,
     /// The next key, if a key rotation has been prepared.
     next_key: Option<SecretKey>,
 }
 
 impl PreparedNode {
+    /// The public keys of this node's key files.
+    fn own_keys(&self) -> Vec<PublicKey> {
+        self.next_key.iter().chain([&self.key]).map(SecretKey::public).collect()
+    }
+
     /// This node's record in the genesis, or `None` if it is not a founding node.
     #[must_use]
     pub fn founder(&self) -> Option<&Node> {
@@ -230,15 +237,29 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
     } else {
         None
     };
-    Ok(PreparedNode {
+    let prepared = PreparedNode {
         dir: dir.to_owned(),
         config,
         extra,
         genesis,
         incarnation,
         credentials: SharedCredentials::default(),
+        deny: DenyList::default(),
         key,
         next_key,
+    };
+    check_deny(dir, &prepared.extra.deny, &prepared.own_keys())?;
+    prepared.deny.replace(&prepared.extra.deny);
+    Ok(prepared)
+}
+
+/// Fails if the node in `dir` would deny itself.
+fn check_deny(dir: &Path, deny: &[PublicKey], own_keys: &[PublicKey]) -> Result<(), ConfigError> {
+    deny.iter().find(|key| own_keys.contains(key)).map_or(Ok(()), |key| {
+        Err(ConfigError::Invalid {
+            path: dir.join(config::CONFIG_FILE),
+            message: format!("deny: {key} is this node's own key; list only the keys of other nodes"),
+        })
     })
 }
 

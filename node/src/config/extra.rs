@@ -5,6 +5,7 @@
 use std::path::Path;
 
 use quipu_consensus::engine::EngineKind;
+use quipu_crypto::key::PublicKey;
 use serde::{Deserialize, Serialize};
 use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
@@ -14,7 +15,7 @@ use super::{ArchiveConfig, ConfigFile, Timing};
 use crate::config::Proxy;
 
 /// The name of each field of [`ExtraSections`].
-const SECTIONS: &[&str] = &["engine", "timing", "proxy", "archive"];
+const SECTIONS: &[&str] = &["engine", "deny", "timing", "proxy", "archive"];
 
 /// The top-level entries of `node.toml` that [`ConfigFile`] does not have. Each is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,10 @@ pub struct ExtraSections {
     /// links between the nodes work. Nodes with different engines work together, so a network can change engines one
     /// restart at a time.
     pub engine: EngineKind,
+    /// Keys of nodes with which this node has no connection, as shown by `quipu node list`; at most 256. A denied voter
+    /// counts as down. A reload applies the list.
+    #[serde(with = "super::deny", skip_serializing_if = "Vec::is_empty")]
+    pub deny: Vec<PublicKey>,
     /// Election and heartbeat times.
     pub timing: Timing,
     /// Reverse proxies in front of the HTTP API.
@@ -122,6 +127,17 @@ mod tests {
     }
 
     proptest::proptest! {
+        #[test]
+        fn deny_takes_keys_in_either_case_and_nothing_else(key in "[0-9a-fA-F]{63,65}|[ -&(-~é]{0,70}", count in 1..300_usize) {
+            match parse(&format!("{LISTEN}deny = [{}]\n", format!("'{key}',").repeat(count))) {
+                Ok((_, extra)) => assert!(count <= 256 && extra.deny == vec![key.to_lowercase().parse().unwrap(); count]),
+                Err(error) => {
+                    assert!(count > 256 || key.to_lowercase().parse::<PublicKey>().is_err());
+                    assert!(error.to_string().contains("line 2"), "{error}");
+                }
+            }
+        }
+
         #[test]
         fn any_timing_is_refused_or_gives_usable_engine_settings(election in 0..20_000_u64, heartbeat in 0..4_000_u64) {
             let text = format!("{LISTEN}[timing]\nelection_ms = {election}\nheartbeat_ms = {heartbeat}\n");

@@ -33,6 +33,8 @@ pub(super) fn probable_cause(text: &str, offset: usize) -> Option<&'static str> 
         "the line has typographic quotes; replace them with \""
     } else if name.eq_ignore_ascii_case("engine") {
         "write engine = \"raft\" or engine = \"paxos\", once, above the first [section]"
+    } else if name.eq_ignore_ascii_case("deny") {
+        "write deny = [\"KEY\"], once, above the first [section]"
     } else {
         return None;
     };

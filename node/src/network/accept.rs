@@ -137,6 +137,6 @@ async fn serve_client(context: &Arc<NetworkContext>, key: PublicKey, connection:
 }
 
 fn refuse_unknown_key(key: PublicKey, connection: &quinn::Connection) {
-    tracing::warn!(%key, from = %connection.remote_address(), "refused a connection from an unknown key");
+    tracing::warn!(%key, from = %connection.remote_address(), "refused a connection from an unknown key or a denied node");
     close(connection, CloseCode::Stranger);
 }

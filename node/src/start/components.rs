@@ -81,7 +81,8 @@ impl Components {
             membership: Arc::clone(startup.base.membership()),
         };
         let publisher = MembershipPublisher::new(local_keys(prepared, identity), committed, peer_membership.clone())
-            .with_contacts(&prepared.config.contacts);
+            .with_contacts(&prepared.config.contacts)
+            .with_deny(&prepared.deny);
         let (events, event_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
         let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
         let inbox = Inbox {

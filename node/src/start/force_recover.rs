@@ -165,7 +165,7 @@ impl Survivor {
         let recorded = recorded.unwrap_or_default();
         let is_stored = recorded.accepted.height <= height && rollback_check::has_block(&store, recorded.accepted);
         let survivor = Self {
-            others: probe_peers(tip.membership(), &prepared.config.contacts, &node, &key).await,
+            others: probe_peers(tip.membership(), prepared, &node, &key).await,
             certificate: load::read_certificate(&store, &tip),
             lost: (!is_stored).then_some(recorded.accepted),
             watermark_starts: recorded.start,
@@ -330,14 +330,24 @@ fn store_error(store: &Store, error: &impl ToString) -> RecoverError {
     })
 }
 
-/// Requests the status of all other nodes in `membership`, concurrently.
-async fn probe_peers(membership: &Membership, contacts: &[SeedNode], local: &Node, key: &SecretKey) -> Vec<ProbedPeer> {
+/// Requests the status of all other nodes in `membership`, concurrently. A denied node counts as down.
+async fn probe_peers(
+    membership: &Membership,
+    prepared: &PreparedNode,
+    local: &Node,
+    key: &SecretKey,
+) -> Vec<ProbedPeer> {
     let mut probes = JoinSet::new();
     let mut slots = vec![local.slot];
     for node in membership.outgoing.iter().chain(&membership.nodes) {
         if !slots.contains(&node.slot) {
             slots.push(node.slot);
-            probes.spawn(probe_peer(node.clone(), contacts.to_vec(), key.clone()));
+            let node = node.clone();
+            if prepared.deny.slots(membership).contains(&node.slot) {
+                probes.spawn(async { ProbedPeer { node, status: None } });
+            } else {
+                probes.spawn(probe_peer(node, prepared.config.contacts.clone(), key.clone()));
+            }
         }
     }
     let mut others = probes.join_all().await;

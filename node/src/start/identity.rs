@@ -169,6 +169,7 @@ async fn fetch_membership(prepared: &PreparedNode, trusted: Option<&Block>, key:
     let network = KnownNetwork::new(prepared.genesis.block()).with_trusted_membership(trusted?.clone());
     let network = network
         .with_contacts(&prepared.config.contacts)
+        .denying(&prepared.deny.keys())
         .without(prepared.incarnation);
     let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
     let fetch = async {

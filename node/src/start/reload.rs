@@ -1,4 +1,4 @@
-//! Reloads the log filter, and the TLS certificates and tokens of both HTTP listeners, while the node runs.
+//! Reloads the log filter, the deny list, and the TLS certificates and tokens of both HTTP listeners.
 //!
 //! A reload applies completely or not at all. The new certificates and tokens are checked against the addresses that
 //! the node listens on, not against those in the new file, so a reload cannot expose a listener.
@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quipu_crypto::key::PublicKey;
 use tokio_rustls::TlsAcceptor;
 
 use crate::api::http;
@@ -13,7 +14,8 @@ use crate::api::http::HttpError;
 use crate::api::http::credentials::Credentials;
 use crate::config::http::{HttpSettings, Tls};
 use crate::config::{self, CONFIG_FILE, ConfigError, ConfigFile, ExtraSections};
-use crate::start::PreparedNode;
+use crate::membership::deny::DenyList;
+use crate::start::{PreparedNode, check_deny};
 use crate::telemetry::logging::{LogError, LogFilter};
 
 /// Why a reload changed nothing.
@@ -47,6 +49,8 @@ struct ReloaderInner {
     /// The configuration that the node started with.
     started: (ConfigFile, ExtraSections),
     credentials: SharedCredentials,
+    deny: DenyList,
+    own_keys: Vec<PublicKey>,
     logs: LogFilter,
     filter_override: Option<String>,
 }
@@ -71,6 +75,8 @@ impl Reloader {
         Ok(Self(Arc::new(ReloaderInner {
             dir: prepared.dir.clone(),
             started: (prepared.config.clone(), prepared.extra.clone()),
+            deny: prepared.deny.clone(),
+            own_keys: prepared.own_keys(),
             credentials,
             logs,
             filter_override: filter_override.map(str::to_owned),
@@ -85,11 +91,14 @@ impl Reloader {
         let ReloaderInner {
             dir,
             started,
+            deny,
+            own_keys,
             credentials,
             logs,
             filter_override,
         } = &*self.0;
         let (file, mut extra) = config::read_all(dir)?;
+        check_deny(dir, &extra.deny, own_keys)?;
         let config = merge(&started.0, &file).map_err(|error| ConfigError::Invalid {
             path: dir.join(CONFIG_FILE),
             message: error.to_string(),
@@ -108,6 +117,7 @@ impl Reloader {
         }
         // The last step that can fail.
         logs.set(filter_override.as_ref().unwrap_or(&config.log))?;
+        deny.replace(&std::mem::replace(&mut extra.deny, started.1.deny.clone()));
         for (credentials, tls, tokens) in updates {
             credentials.replace(tls, tokens);
         }
@@ -121,7 +131,7 @@ impl Reloader {
         if config != file || extra != started.1 {
             tracing::warn!("{CONFIG_FILE} has other changes, which take effect at the next start");
         }
-        tracing::info!("reloaded the log filter, TLS certificates and tokens");
+        tracing::info!("reloaded the log filter, TLS certificates and tokens, and the deny list");
         Ok(())
     }
 }

@@ -94,9 +94,10 @@ pub(super) async fn run(
         node_identity.keys.in_use().clone(),
     );
     let (contacts, engine) = (prepared.config.contacts.clone(), prepared.extra.engine);
+    let deny = prepared.deny.clone();
     let (done, finished) = oneshot::channel();
     let spawned = thread::Builder::new().name("arrival".to_owned()).spawn(move || {
-        let result = match SyncPeers::with_contacts(&membership, &contacts, slot, &key) {
+        let result = match SyncPeers::with_contacts(&membership, &contacts, &deny, slot, &key) {
             Ok(peers) => job.run(store, peers.with_engine(engine)),
             Err(_) => Ok(Some(store)),
         };

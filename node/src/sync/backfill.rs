@@ -65,7 +65,13 @@ impl Backfiller {
         while self.store.gap().is_some() {
             // The membership may have changed since the last round.
             let membership = self.members.now();
-            let peers = SyncPeers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key);
+            let peers = SyncPeers::with_contacts(
+                &membership,
+                self.members.contacts(),
+                self.members.deny(),
+                self.slot,
+                &self.key,
+            );
             if let Ok(peers) = peers
                 && let Err(error) = self.fetch_round(peers, total.get())
             {

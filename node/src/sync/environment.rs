@@ -10,9 +10,12 @@ use quipu_client::{Client, ClientError, ClientSettings, Endpoint, SeedNode};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::governance::Level;
+use quipu_ledger::membership::Membership;
 use quipu_ledger::snapshot::SnapshotDownload;
 use quipu_ledger::store::StoreError;
 use tokio::runtime::{Builder, Runtime};
+
+use crate::membership::deny::DenyList;
 
 /// The sync client's request timeout. It is long because a chunk takes a while on a slow link.
 const CLIENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,11 +59,19 @@ pub trait SyncEnvironment {
 pub struct NetworkEnvironment {
     client: Client,
     runtime: Runtime,
+    /// Checked at each request, because a download can take hours.
+    deny: DenyList,
+    membership: Membership,
 }
 
 impl NetworkEnvironment {
     /// Creates a client for `peers` that authenticates with `key`.
-    pub(crate) fn new(peers: Vec<Endpoint>, contacts: &[SeedNode], key: &SecretKey) -> Result<Self, ClientError> {
+    pub(crate) fn new(
+        peers: Vec<Endpoint>,
+        contacts: &[SeedNode],
+        (deny, membership): (DenyList, Membership),
+        key: &SecretKey,
+    ) -> Result<Self, ClientError> {
         let settings = ClientSettings {
             request_timeout: CLIENT_REQUEST_TIMEOUT,
             ..ClientSettings::default()
@@ -70,14 +81,23 @@ impl NetworkEnvironment {
         let context = runtime.enter();
         let client = Client::with_contacts(peers, contacts, key, settings)?;
         drop(context);
-        Ok(Self { client, runtime })
+        Ok(Self {
+            client,
+            runtime,
+            deny,
+            membership,
+        })
     }
 }
 
 impl SyncEnvironment for NetworkEnvironment {
     fn ask(&self, nodes: &[Slot], request: &RequestBody, period: Duration) -> Vec<Option<ResponseBody>> {
+        let denied = self.deny.slots(&self.membership);
         let tasks = nodes.iter().map(|node| {
             let (client, node, request) = (self.client.clone(), *node, request.clone());
+            if denied.contains(&node) {
+                return self.runtime.spawn(async { None });
+            }
             self.runtime
                 .spawn(call_with_progress_timeout(client, node, request, period))
         });

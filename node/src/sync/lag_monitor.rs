@@ -67,7 +67,13 @@ impl LagMonitor {
             last_tip = Some(tip);
             interval = interval.saturating_mul(2).min(MAX_CHECK_INTERVAL);
             let membership = self.members.now();
-            let Ok(peers) = SyncPeers::with_contacts(&membership, self.members.contacts(), self.slot, &self.key) else {
+            let Ok(peers) = SyncPeers::with_contacts(
+                &membership,
+                self.members.contacts(),
+                self.members.deny(),
+                self.slot,
+                &self.key,
+            ) else {
                 continue;
             };
             let mut peers = peers.with_engine(engine);

@@ -21,6 +21,7 @@ use quipu_ledger::snapshot::{CertifiedTip, InvalidSyncData, StateSyncError};
 use quipu_ledger::store::Store;
 use quipu_ledger::sync::BackfillBlock;
 
+use crate::membership::deny::DenyList;
 pub use crate::sync::environment::{NetworkEnvironment, SyncEnvironment};
 
 /// Timeout of a sync request. It is extended while the response keeps arriving.
@@ -61,13 +62,14 @@ impl SyncPeers {
     /// # Errors
     /// If there is no other node, or the runtime cannot be started.
     pub fn new(membership: &Membership, local_slot: Slot, key: &SecretKey) -> Result<Self, ClientError> {
-        Self::with_contacts(membership, &[], local_slot, key)
+        Self::with_contacts(membership, &[], &DenyList::default(), local_slot, key)
     }
 
-    /// Like [`Self::new`], but also dials the peers' addresses in `contacts`.
+    /// Like [`Self::new`], but also dials the peers' addresses in `contacts`, and treats denied peers as down.
     pub(crate) fn with_contacts(
         membership: &Membership,
         contacts: &[SeedNode],
+        deny: &DenyList,
         local_slot: Slot,
         key: &SecretKey,
     ) -> Result<Self, ClientError> {
@@ -75,7 +77,7 @@ impl SyncPeers {
         let peers: Vec<Endpoint> = nodes.map(Endpoint::from).collect();
         Ok(Self::with_environment(
             peers.clone(),
-            NetworkEnvironment::new(peers, contacts, key)?,
+            NetworkEnvironment::new(peers, contacts, (deny.clone(), membership.clone()), key)?,
         ))
     }
 }

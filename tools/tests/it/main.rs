@@ -40,6 +40,7 @@ mod clients;
 mod clocks;
 #[cfg(target_arch = "x86_64")]
 mod cpu;
+mod deny;
 mod engines;
 mod environment;
 mod explorer;

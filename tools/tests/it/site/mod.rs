@@ -105,6 +105,13 @@ impl Site {
         self.running.remove(name).unwrap().kill();
     }
 
+    /// Makes a node read its configuration again, and waits until it has logged `text`.
+    pub(crate) fn reload(&self, name: &str, text: &str) {
+        self.running[name].wait_for_log("role, term or leader changed");
+        self.running[name].signal(rustix::process::Signal::HUP);
+        self.running[name].wait_for_log(text);
+    }
+
     pub(crate) fn log(&self, name: &str) -> String {
         fs::read_to_string(self.path(name).join("node.log")).unwrap()
     }

@@ -31,6 +31,7 @@ use crate::api::http::params::Params;
 use crate::api::http::policies::is_upgraded;
 use crate::api::http::problem::{INTERNAL, Problem};
 use crate::api::http::rate_limit::MemoryReservation;
+use crate::membership::CurrentMembership;
 
 /// Deadline of a status request to another node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -275,7 +276,7 @@ pub(in crate::api::http) async fn nodes(
     let (own, members) = (api.service.status.get(), api.service.members.now());
     let others = api
         .peer_statuses
-        .get_or_fetch(&members, api.service.members.contacts(), own.slot.get())
+        .get_or_fetch(&api.service.members, own.slot.get())
         .await;
     let links = api.service.status.links();
     let status = |node: &Node| {
@@ -305,7 +306,7 @@ impl PeerStatusCache {
     }
 
     /// Returns the statuses of the other nodes that responded, from the cache if it is fresh.
-    async fn get_or_fetch(&self, members: &Membership, contacts: &[SeedNode], own_slot: u32) -> Arc<[NodeStatus]> {
+    async fn get_or_fetch(&self, current: &CurrentMembership, own_slot: u32) -> Arc<[NodeStatus]> {
         let mut cached = self.cached.lock().await;
         if let Some((_, statuses)) = cached
             .as_ref()
@@ -313,13 +314,15 @@ impl PeerStatusCache {
         {
             return Arc::clone(statuses);
         }
+        let members = current.now();
+        let denied = current.deny().slots(&members);
         let others: Vec<Endpoint> = members
             .nodes
             .iter()
-            .filter(|node| node.slot.get() != own_slot)
+            .filter(|node| node.slot.get() != own_slot && !denied.contains(&node.slot))
             .map(Into::into)
             .collect();
-        let statuses: Arc<[NodeStatus]> = self.fetch_statuses(others, contacts).await.into();
+        let statuses: Arc<[NodeStatus]> = self.fetch_statuses(others, current.contacts()).await.into();
         *cached = Some((Instant::now(), Arc::clone(&statuses)));
         statuses
     }
