@@ -11,6 +11,7 @@ mod ledger;
 mod ledgers;
 mod mover;
 mod proofs;
+mod routes;
 mod shard_reads;
 mod shard_writes;
 mod shards;

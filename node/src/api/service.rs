@@ -421,6 +421,10 @@ impl ClientService {
     ) -> Result<ResponseBody, StoreError> {
         let view = self.store.view()?;
         let page = view.history(namespace, key, after, clamp_page_size(limit), MAX_PAGE_BYTES)?;
+        let is_unknown = page.items.is_empty() && after.is_none();
+        if is_unknown && !shards::can_be_stored(key) && view.shard_record(namespace, None)?.is_some() {
+            return Ok(ResponseBody::Unavailable(shards::not_routed()));
+        }
         let versions = page
             .items
             .into_iter()

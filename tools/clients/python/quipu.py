@@ -924,6 +924,8 @@ class Client:
 
     def pages(self, path, **query):
         page = self.ask(path, **query)
+        if page.get("sharded"):
+            _log.warning("the namespace is sharded, and this scan covers only one shard; use quipu.shards.Shards")
         while True:
             yield from page["entries"]
             if page["next"] is None:

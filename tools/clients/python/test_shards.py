@@ -195,6 +195,21 @@ class Sharded(unittest.TestCase):
                     router.put(key, "once")
                 self.assertEqual(len(set(gateway.signed)), 1)
 
+    def test_ledger_that_is_not_a_shard_yet_gets_no_write(self) -> None:
+        honest = Shards(client())
+        key = next(key for key in spread(honest, "py/early/") if honest.shard_of(key).name == "shard2")
+        # One answer is for the survey, and one for the check before the write.
+        lies = dict.fromkeys(["/shards", "/shards/"], refuse(404, "not_sharded"))
+        gateway = Gateway(self, honest.shard_of(key).client.nodes[0], lies)
+        router = Shards(client(), urls={"shard2": gateway.url}, timeout=0)
+        self.assertRaisesRegex(NoRoute, "not ready", router.put, key, "early")
+        self.assertIsNone(honest.get(key))
+
+    def test_plain_client_does_not_scan_one_shard_in_silence(self) -> None:
+        with self.assertLogs("quipu") as logs:
+            list(client().scan())
+        self.assertIn("only one shard", logs.output[0])
+
     def test_lie_about_a_decision_is_not_believed(self) -> None:
         router, run = Shards(client()), _intents.IntentRun.run
         keys = spread(router, "py/decision/")
@@ -257,8 +272,8 @@ class Sharded(unittest.TestCase):
 
         # Each link must be advanced before it accepts a proof.
         during("members", lambda _: None)
+        member = ["member", "add", "python", quipu.public_key(quipu.generate_key())]
         for name in ["shard1", "shard3"]:
-            member = ["member", "add", "python", quipu.public_key(quipu.generate_key())]
             subprocess.run(["quipu", "--network", DIR / "net" / name, *member], check=True, capture_output=True)
         pair = spread(router, "py/both/")
         router.apply(quipu.put(key, "advanced") for key in pair)

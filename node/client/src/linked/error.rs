@@ -51,6 +51,15 @@ pub enum LinkedError {
     /// The two shards have different rings, so no bucket can move between them.
     #[error("the shards '{0}' and '{1}' have not approved the same ring")]
     RingsDiffer(String, String),
+    /// The ring lists the ledger, but the namespace is not sharded there.
+    #[error("ledger '{0}' is in the ring, but has not sharded the namespace yet")]
+    NotJoined(String),
+    /// The shard did not describe its buckets in time.
+    #[error("shard '{0}' does not respond")]
+    NoResponse(String),
+    /// The first shard has forgotten a move to the second.
+    #[error("shard '{0}' does not know that it has handed buckets to '{1}': it was restored from an older copy")]
+    RolledBack(String, String),
 }
 
 fn cause_text(cause: Option<&LinkedError>) -> String {
@@ -82,7 +91,11 @@ impl LinkedError {
                     | Some(Detail::NotSharded | Detail::NotPlanned)
             ),
             Self::Write(_, WriteError::Rejected(rejection)) => !matches!(rejection.code(), "busy" | "expired"),
-            Self::Write(_, WriteError::Unsettled(_)) | Self::NotCertified(_) | Self::NotServed => false,
+            Self::Write(_, WriteError::Unsettled(_))
+            | Self::NotCertified(_)
+            | Self::NotServed
+            | Self::NotJoined(_)
+            | Self::NoResponse(_) => false,
             Self::InDoubt(_, cause) => cause.as_ref().is_some_and(|cause| cause.is_permanent()),
             _ => true,
         }

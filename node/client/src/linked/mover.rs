@@ -75,7 +75,7 @@ impl Shards {
 
     /// The move that is under way, or else the next one. Updates the number of remaining buckets.
     async fn plan_move(&self, progress: &mut MoveProgress) -> Result<Option<PlannedMove>, LinkedError> {
-        let mut states = self.survey().await;
+        let mut states = self.survey_briefly().await;
         let ring = self.ring();
         // A former shard may have handed over its last buckets, and not yet closed that move.
         if let Some(last) = ring
@@ -85,6 +85,13 @@ impl Shards {
         {
             states.push((*last, self.read_state_briefly(*last).await));
         }
+        self.refuse_rolled_back(&states).await?;
+        let responding = Vec::from_iter(
+            states
+                .iter()
+                .filter(|(_, state)| state.is_ok())
+                .map(|(network, _)| *network),
+        );
         let (owners, mut moves, mut failure) = (ring.owners(), Vec::new(), None);
         let mut settled = 0_usize;
         for (network, state) in states {
@@ -113,7 +120,7 @@ impl Shards {
                         buckets,
                     },
                 );
-            } else if let Some((_, target)) = leaving.first().copied() {
+            } else if let Some((_, target)) = leaving.iter().copied().find(|(_, owner)| responding.contains(owner)) {
                 let buckets = leaving
                     .iter()
                     .filter(|(_, owner)| *owner == target)
@@ -127,15 +134,49 @@ impl Shards {
             }
         }
         progress.remaining = owners.len().saturating_sub(settled);
-        match moves.into_iter().next() {
-            None if progress.remaining > 0 => Err(failure.unwrap_or(LinkedError::NotServed)),
+        let is_unfinished = progress.remaining > 0 || !moves.is_empty();
+        match moves.into_iter().find(|next| responding.contains(&next.target)) {
+            None if is_unfinished => Err(failure.unwrap_or(LinkedError::NotServed)),
             next => Ok(next),
         }
     }
 
+    /// Fails if a shard has received more messages from another than that one has sent. A move from the latter would
+    /// freeze buckets for ever, or hand over outdated keys. `states` are those of [`Self::survey`].
+    ///
+    /// # Errors
+    /// [`LinkedError::RolledBack`].
+    pub async fn refuse_rolled_back(
+        &self,
+        states: &[(NetworkId, Result<ShardState, LinkedError>)],
+    ) -> Result<(), LinkedError> {
+        let states = states.iter().filter_map(|(_, state)| state.as_ref().ok());
+        let records = Vec::from_iter(states.filter_map(|state| Some((&state.ledger, &state.part.as_ref()?.1))));
+        for (source, ours) in &records {
+            for (target, theirs) in &records {
+                let is_behind = |ours: &ShardRecord| ours.sent < theirs.received_from(source.network());
+                // Read again, because another mover may have taken steps between the two reads.
+                if is_behind(ours)
+                    && source
+                        .shard_record(&self.namespace)
+                        .await?
+                        .as_ref()
+                        .is_some_and(is_behind)
+                {
+                    return Err(LinkedError::RolledBack(source.name.clone(), target.name.clone()));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Like [`Self::read_state`], for a ledger that may have been shut down.
     async fn read_state_briefly(&self, network: NetworkId) -> Result<ShardState, LinkedError> {
-        let read = tokio::time::timeout(Duration::from_secs(2), self.read_state(network)).await;
+        let read = tokio::time::timeout(
+            Duration::from_secs(2),
+            self.read_state(network, Consistency::Linearizable),
+        )
+        .await;
         read.unwrap_or(Err(LinkedError::NotServed))
     }
 

@@ -62,12 +62,39 @@ impl Shards {
                     });
                     Ok(Some((entry, ledger, height)))
                 }
-                ResponseBody::Unavailable(cause) if cause.is_wrong_shard() && at.is_none() => Ok(None),
+                ResponseBody::Unavailable(cause) if cause.is_wrong_shard() && at.is_none() => {
+                    self.read_stranded(ledger, key, consistency).await
+                }
                 ResponseBody::Unavailable(cause) => Err(ledger.error(cause)),
                 _ => Err(ledger.error(ReadError::Mismatch)),
             }
         };
         self.on_shard(Bucket::of(key), read).await
+    }
+
+    /// Reads a key that is still on the source of a move whose target does not respond. Its value there is current,
+    /// because the target serves a bucket only after its last key has left. `None` for any other key.
+    async fn read_stranded(
+        &self,
+        ledger: Ledger,
+        key: &[u8],
+        consistency: Consistency,
+    ) -> Result<Option<(Option<Entry>, Ledger, Height)>, LinkedError> {
+        if !self.routes.read().is_stranded(ledger.network(), Bucket::of(key)) {
+            return Ok(None);
+        }
+        let (stored, mut options) = (stored_key(key), ReadOptions::default());
+        (options.limit, options.consistency) = (1, consistency);
+        let listing = ledger
+            .client
+            .scan(&self.namespace, &stored, &options, ledger.timeout)
+            .await;
+        let listing = listing.map_err(|error| ledger.error(error))?;
+        let (found, key) = (
+            listing.items.into_iter().find(|entry| entry.key == stored),
+            key.to_vec(),
+        );
+        Ok(found.map(|entry| (Some(Entry { key, ..entry }), ledger, listing.height)))
     }
 
     /// Lists up to `limit` keys of `range` that follow `after`, merged from all shards.
@@ -143,7 +170,7 @@ impl Shards {
     /// The versions of a key on each ledger that is or was a shard. History stays on the ledger where it was made. A
     /// move shows as a deletion on one ledger and a put on the next.
     pub async fn history(&self, key: &[u8], consistency: Consistency) -> Vec<KeyHistory> {
-        self.survey().await;
+        self.survey_briefly().await;
         let (stored, options) = (
             stored_key(key),
             ReadOptions {
@@ -151,7 +178,12 @@ impl Shards {
                 ..ReadOptions::default()
             },
         );
+        let (is_first_ring, serving) = (self.ring().epoch == 1, self.route(Bucket::of(key)));
         let read = async |network| {
+            // No key has moved yet.
+            if is_first_ring && network != serving {
+                return Ok(Vec::new());
+            }
             let ledger = self.ledgers.get(network).await?;
             let listing = ledger
                 .client

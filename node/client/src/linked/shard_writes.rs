@@ -87,7 +87,7 @@ impl Shards {
         let home = groups
             .first()
             .map_or_else(|| self.ledgers.first().network(), |(network, _)| *network);
-        let home = self.ledgers.get(home).await?;
+        let home = self.ledger(home).await?;
         let [(_, operations)] = groups.as_slice() else {
             return self.apply_as_intent(home, groups).await;
         };
@@ -136,7 +136,7 @@ impl Shards {
     ) -> Result<SignedIntent, LinkedError> {
         let (mut legs, mut keys) = (Vec::new(), Vec::new());
         for (network, operations) in groups {
-            let key = self.ledgers.get(network).await?.key;
+            let key = self.ledger(network).await?.key;
             let signer = key.public();
             legs.push(Leg {
                 network,

@@ -1,21 +1,35 @@
-//! Which ledger has which bucket of a sharded namespace, as far as the client knows.
+//! The client for a sharded namespace, and how it keeps its routes current.
 //!
-//! The client first routes by the ring of the ledger that it was given. A shard refuses a bucket that it does not
-//! serve. The client then reads what each shard does serve, and tries again.
+//! A *survey* reads every shard's ring and buckets. The client makes one before its first request, whenever a shard
+//! refuses a bucket, and from time to time.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::future::join_all;
-use parking_lot::RwLock;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::{Mutex, RwLock};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::shard::{Bucket, Ring, ShardRecord};
-use tokio::time::Instant;
+use quipu_ledger::shard::{BUCKETS, Bucket, BucketSet, Ring, ShardRecord};
+use quipu_ledger::system::system_namespace;
+use tokio::time::{Instant, timeout};
 
+use super::routes::{Routes, held_buckets};
 use super::{Backoff, Ledger, Ledgers, LinkedError};
+use crate::ReadError;
+use crate::protocol::{Consistency, RequestBody, ResponseBody};
 
 /// The age from which a ring is compared with that of the first ledger before a request, and the timeout for that.
-const RING_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+const RING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The age from which a survey is repeated before a request.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(30);
+/// A survey for routing waits this long for a shard, or a fifteenth of the timeout if that is longer.
+const MIN_SURVEY_WAIT: Duration = Duration::from_secs(2);
+
+/// The result of a survey.
+pub(super) type States = Vec<(NetworkId, Result<ShardState, LinkedError>)>;
 
 /// A client for one sharded namespace. Its methods take and return keys without their bucket prefix. Clones share
 /// their routes and connections.
@@ -23,29 +37,11 @@ const RING_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(
 pub struct Shards {
     pub(super) ledgers: Ledgers,
     pub(super) namespace: Namespace,
-    routes: Arc<RwLock<Routes>>,
-    /// When the last correction began. It is locked during one, so that concurrent requests share it.
-    corrected_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
-}
-
-#[derive(Debug)]
-struct Routes {
-    ring: Ring,
-    /// The ledger of each bucket.
-    owners: Vec<NetworkId>,
-    /// When the ring was last compared with that of the first ledger.
-    checked_at: Instant,
-}
-
-impl Routes {
-    fn by(ring: Ring) -> Self {
-        let (owners, checked_at) = (ring.owners(), Instant::now());
-        Self {
-            ring,
-            owners,
-            checked_at,
-        }
-    }
+    pub(super) routes: Arc<RwLock<Routes>>,
+    /// When the ring was last compared with that of the first ledger. `None` before the first survey.
+    checked_at: Arc<Mutex<Option<Instant>>>,
+    /// When the last survey for routing began. It is locked during one, so that concurrent requests share it.
+    surveyed_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
 
 /// One shard, as it describes itself.
@@ -86,8 +82,9 @@ impl Shards {
         Self {
             ledgers,
             namespace,
-            routes: Arc::new(RwLock::new(Routes::by(ring))),
-            corrected_at: Arc::default(),
+            routes: Arc::new(RwLock::new(Routes::planned_by(ring))),
+            checked_at: Arc::default(),
+            surveyed_at: Arc::default(),
         }
     }
 
@@ -109,7 +106,7 @@ impl Shards {
         self.routes.read().ring.clone()
     }
 
-    /// The ledger that is believed to serve `bucket`.
+    /// The ledger that is believed to serve `bucket`. Call [`Self::refresh`] first.
     #[must_use]
     pub fn route(&self, bucket: Bucket) -> NetworkId {
         let owner = self.routes.read().owners.get(usize::from(bucket.number())).copied();
@@ -128,25 +125,66 @@ impl Shards {
     ) -> Result<T, E> {
         let mut backoff = self.begin().await;
         loop {
-            if let Some(result) = attempt(self.ledgers.get(self.route(bucket)).await?).await? {
+            if let Some(result) = attempt(self.ledger(self.route(bucket)).await?).await? {
                 return Ok(result);
             }
             self.correct(&mut backoff).await?;
         }
     }
 
-    /// Starts a request. A shard that was removed and shut down cannot refuse anything, so the client also looks for a
-    /// newer ring from time to time.
-    pub(super) async fn begin(&self) -> Backoff {
-        if self.routes.read().checked_at.elapsed() >= RING_CHECK_INTERVAL {
-            let read = tokio::time::timeout(RING_CHECK_INTERVAL, self.ledgers.first().ring(&self.namespace)).await;
-            let mut routes = self.routes.write();
-            match read {
-                Ok(Ok(Some(ring))) if ring.epoch > routes.ring.epoch => *routes = Routes::by(ring),
-                _ => routes.checked_at = Instant::now(),
+    /// The ledger to which a request is routed. Waits until it has sharded the namespace: before that, it would accept
+    /// any key, and could then no longer become a shard.
+    ///
+    /// # Errors
+    /// [`LinkedError::NotJoined`] after the first ledger's timeout, or if the ledger cannot be read.
+    pub async fn ledger(&self, network: NetworkId) -> Result<Ledger, LinkedError> {
+        let (ledger, mut backoff) = (self.ledgers.get(network).await?, self.backoff());
+        while !self.routes.read().claims.contains_key(&network) {
+            if let Some((ring, record)) = self.read_state(network, Consistency::Linearizable).await?.part {
+                self.routes.write().claims.insert(network, (ring.epoch, record));
+            } else if !backoff.wait().await {
+                return Err(LinkedError::NotJoined(ledger.name));
             }
         }
+        Ok(ledger)
+    }
+
+    fn backoff(&self) -> Backoff {
         Backoff::new(self.ledgers.first().timeout)
+    }
+
+    /// Starts a request.
+    pub(super) async fn begin(&self) -> Backoff {
+        self.refresh().await;
+        self.backoff()
+    }
+
+    /// Updates the routes if they may be outdated. A shard that was shut down or restored from a backup refuses
+    /// nothing, so the client cannot wait for a refusal. The methods that read and write call this themselves.
+    pub async fn refresh(&self) {
+        let (now, checked_at) = (Instant::now(), *self.checked_at.lock());
+        if checked_at.is_some_and(|at| at.elapsed() < RING_CHECK_INTERVAL) {
+            return;
+        }
+        let mut max_age = SURVEY_INTERVAL;
+        if checked_at.is_some() {
+            // Concurrent requests go on with the old routes.
+            *self.checked_at.lock() = Some(now);
+            if let Ok(Ok(Some(ring))) = timeout(RING_CHECK_INTERVAL, self.ledgers.first().ring(&self.namespace)).await
+                && ring.epoch > self.ring().epoch
+            {
+                (self.routes.write().ring, max_age) = (ring, Duration::ZERO);
+            }
+        }
+        let mut surveyed_at = self.surveyed_at.lock().await;
+        if surveyed_at.is_none_or(|at| at.elapsed() >= max_age) {
+            // Once two shards have responded, one that is down delays the request less.
+            let wait = self.survey_wait();
+            self.survey_within(Some([wait, wait.checked_div(4).unwrap_or(wait)]), Consistency::Local)
+                .await;
+            *surveyed_at = Some(now);
+        }
+        *self.checked_at.lock() = Some(Instant::now());
     }
 
     /// Waits, and then updates the routes. Call it after a shard has refused a bucket.
@@ -158,10 +196,10 @@ impl Shards {
         if !backoff.wait().await {
             return Err(LinkedError::NotServed);
         }
-        let mut corrected_at = self.corrected_at.lock().await;
-        if corrected_at.is_none_or(|at| at < refused_at) {
-            *corrected_at = Some(Instant::now());
-            self.survey().await;
+        let mut surveyed_at = self.surveyed_at.lock().await;
+        if surveyed_at.is_none_or(|at| at < refused_at) {
+            *surveyed_at = Some(Instant::now());
+            self.survey_briefly().await;
         }
         Ok(())
     }
@@ -169,64 +207,111 @@ impl Shards {
     /// Reads the state of every ledger of the newest ring, and updates the routes. Unless those ledgers hold every
     /// bucket, it also reads former ones.
     pub async fn survey(&self) -> Vec<(NetworkId, Result<ShardState, LinkedError>)> {
-        let mut states: Vec<(NetworkId, Result<ShardState, LinkedError>)> = Vec::new();
-        loop {
-            let parts = states
-                .iter()
-                .filter_map(|(_, state)| state.as_ref().ok()?.part.as_ref());
-            let newest = parts.clone().map(|(ring, _)| ring.clone()).chain([self.ring()]);
-            let ring = newest.max_by_key(|ring| ring.epoch).unwrap_or_else(|| self.ring());
-            let unread = |networks: &[NetworkId]| {
-                let unread = networks
-                    .iter()
-                    .filter(|network| states.iter().all(|(read, _)| read != *network));
-                unread.copied().collect::<Vec<NetworkId>>()
-            };
-            let mut next = unread(&ring.ledgers);
-            let is_held = |bucket| {
-                parts.clone().any(|(_, record)| {
-                    let mut frozen = record.outgoing.iter().flat_map(|outgoing| &outgoing.buckets);
-                    record.serving.contains(bucket) || frozen.any(|other| *other == bucket)
-                })
-            };
-            if next.is_empty() && !Bucket::all().all(is_held) {
-                // One at a time and the latest first, because the earlier ones may have been shut down.
-                next.extend(unread(&ring.former).pop());
-            }
-            if next.is_empty() {
-                self.update(ring, &states);
-                return states;
-            }
-            let read = join_all(next.iter().map(|network| self.read_state(*network))).await;
-            states.extend(next.into_iter().zip(read));
-        }
+        self.survey_within(None, Consistency::Linearizable).await
     }
 
-    pub(super) async fn read_state(&self, network: NetworkId) -> Result<ShardState, LinkedError> {
+    /// Like [`Self::survey`], but does not wait for the whole timeout if a shard is down.
+    pub(super) async fn survey_briefly(&self) -> States {
+        self.survey_within(Some([self.survey_wait(); 2]), Consistency::Linearizable)
+            .await
+    }
+
+    fn survey_wait(&self) -> Duration {
+        self.ledgers
+            .first()
+            .timeout
+            .checked_div(15)
+            .unwrap_or_default()
+            .max(MIN_SURVEY_WAIT)
+    }
+
+    /// `waits` limit the time until the next response: before two shards have responded, and after that.
+    async fn survey_within(&self, waits: Option<[Duration; 2]>, consistency: Consistency) -> States {
+        let (mut states, mut ring) = (States::new(), self.ring());
+        let (mut asked, mut reads, mut held) = (BTreeSet::new(), FuturesUnordered::new(), BucketSet::default());
+        let read = |network| async move { (network, self.read_state(network, consistency).await) };
+        loop {
+            reads.extend(ring.ledgers.iter().copied().filter(|it| asked.insert(*it)).map(read));
+            if reads.is_empty() && held.len() < usize::from(BUCKETS) {
+                // One at a time and the latest first, because the earlier ones may have been shut down.
+                reads.extend(ring.former.iter().copied().rfind(|it| asked.insert(*it)).map(read));
+            }
+            let responses = states.iter().filter(|(_, state)| state.is_ok()).count();
+            let wait = waits.map_or(
+                Duration::MAX,
+                |[first, later]| if responses < 2 { first } else { later },
+            );
+            match timeout(wait, reads.next()).await {
+                Ok(Some((network, state))) => {
+                    if let Some((own, record)) = state.as_ref().ok().and_then(|state| state.part.as_ref()) {
+                        held_buckets(record).for_each(|bucket| held.set(bucket, true));
+                        ring = std::cmp::max_by_key(own.clone(), ring, |ring| ring.epoch);
+                    }
+                    states.push((network, state));
+                }
+                Ok(None) => break,
+                Err(_) => reads.clear(),
+            }
+        }
+        asked.retain(|network| states.iter().all(|(read, _)| read != network));
+        let silent = |network| (network, Err(LinkedError::NoResponse(self.ledgers.name(network))));
+        states.extend(asked.into_iter().map(silent));
+        states.sort_by_key(|(network, _)| (!ring.ledgers.contains(network), *network));
+        self.update(ring, &states);
+        states
+    }
+
+    pub(super) async fn read_state(
+        &self,
+        network: NetworkId,
+        consistency: Consistency,
+    ) -> Result<ShardState, LinkedError> {
         let ledger = self.ledgers.get(network).await?;
-        let (ring, record) = tokio::try_join!(ledger.ring(&self.namespace), ledger.shard_record(&self.namespace))?;
-        let part = ring.zip(record);
+        let read = async |key| {
+            let (namespace, at) = (system_namespace(), None);
+            let request = RequestBody::Get {
+                namespace,
+                key,
+                at,
+                consistency,
+            };
+            match ledger.client.call(request, ledger.timeout).await {
+                Ok(ResponseBody::Value { entry, .. }) => Ok(entry),
+                Ok(ResponseBody::Unavailable(cause)) => Err(ledger.error(cause)),
+                Ok(_) => Err(ledger.error(ReadError::Mismatch)),
+                Err(error) => Err(ledger.error(error)),
+            }
+        };
+        let (ring, record) = tokio::try_join!(
+            read(Ring::key(&self.namespace)),
+            read(ShardRecord::key(&self.namespace))
+        )?;
+        let part = ring.zip(record).map(|(ring, record)| {
+            let decoded = Ring::decode(&ring.value)
+                .ok()
+                .zip(ShardRecord::decode(&record.value).ok());
+            decoded.ok_or_else(|| ledger.error(ReadError::Mismatch))
+        });
+        let part = part.transpose()?;
         Ok(ShardState { ledger, part })
     }
 
-    fn update(&self, ring: Ring, states: &[(NetworkId, Result<ShardState, LinkedError>)]) {
-        let mut owners = ring.owners();
-        for (network, state) in states {
-            let Ok(ShardState {
-                part: Some((_, record)),
-                ..
-            }) = state
-            else {
-                continue;
-            };
-            for (_, owner) in Bucket::all()
-                .zip(&mut owners)
-                .filter(|(bucket, _)| record.serving.contains(*bucket))
-            {
-                *owner = *network;
-            }
-        }
+    fn update(&self, ring: Ring, states: &States) {
         let mut routes = self.routes.write();
-        (routes.ring, routes.owners) = (ring, owners);
+        routes.responding.clear();
+        for (network, state) in states {
+            let Ok(ShardState { part, .. }) = state else { continue };
+            routes.responding.insert(*network);
+            match part {
+                Some((own, record)) => routes.claims.insert(*network, (own.epoch, record.clone())),
+                None => routes.claims.remove(network),
+            };
+        }
+        // A former shard that was not asked has handed over its last buckets.
+        routes
+            .claims
+            .retain(|network, _| states.iter().any(|(asked, _)| asked == network));
+        routes.ring = ring;
+        routes.assign();
     }
 }

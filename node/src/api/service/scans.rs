@@ -9,7 +9,7 @@ use quipu_ledger::state;
 use quipu_ledger::store::{Page, StoreError};
 use serde_bytes::ByteBuf;
 
-use super::{ClientService, MAX_PAGE_BYTES, clamp_page_size};
+use super::{ClientService, MAX_PAGE_BYTES, clamp_page_size, shards};
 
 impl ClientService {
     pub(super) fn scan(
@@ -24,10 +24,14 @@ impl ClientService {
         let view = store.view()?;
         let executed = view.height();
         let Some(at) = at else {
-            return Ok(entries_response(
-                view.scan_range(range, after, limit, MAX_PAGE_BYTES)?,
-                executed,
-            ));
+            let page = view.scan_range(range, after, limit, MAX_PAGE_BYTES)?;
+            if page.items.is_empty()
+                && !shards::can_be_stored(&range.prefix)
+                && view.shard_record(&range.namespace, None)?.is_some()
+            {
+                return Ok(ResponseBody::Unavailable(shards::not_routed()));
+            }
+            return Ok(entries_response(page, executed));
         };
         let missing = match store.scan_range_history(range, after, at, limit, MAX_PAGE_BYTES) {
             Ok(Some(page)) => return Ok(entries_response(page, at)),

@@ -25,12 +25,19 @@ pub(super) fn check_served(
         .shard_record(namespace, at)?
         .and_then(|record| match Bucket::of_stored(key) {
             Some(bucket) => (!record.serving.contains(bucket)).then(Unavailable::wrong_shard),
-            None => Some(Unavailable::Invalid(format!(
-                "{}: {}",
-                Detail::NotRouted.code(),
-                Detail::NotRouted
-            ))),
+            None => Some(not_routed()),
         }))
+}
+
+/// Whether a stored key of a sharded namespace can begin with `prefix`.
+pub(super) fn can_be_stored(prefix: &[u8]) -> bool {
+    let lowest = u16::from_be_bytes([prefix.first().copied().unwrap_or_default(), 0]);
+    Bucket::try_from(lowest).is_ok()
+}
+
+/// The refusal of a key or a prefix that lacks its bucket. An empty result would pass for that of all shards.
+pub(super) fn not_routed() -> Unavailable {
+    Unavailable::Invalid(format!("{}: {}", Detail::NotRouted.code(), Detail::NotRouted))
 }
 
 impl ClientService {

@@ -300,7 +300,13 @@ fn a_shard_answers_for_the_buckets_that_it_serves_and_for_no_others() {
     assert_eq!(scan("limit=2")["next"], hex::encode("b/1"));
     assert_eq!(listed(&format!("limit=2&after={}", hex::encode("b/1"))), "b/2 b/3");
     assert_eq!(bank.read(&state_path("c"))["value"], "c");
-    bank.get("/v1/state/default/c").refused(400, "not_routed");
+    for path in [
+        "/v1/state/default/c",
+        "/v1/state/default?prefix=b/",
+        "/v1/history/default/c",
+    ] {
+        bank.get(path).refused(400, "not_routed");
+    }
     there.bank.get(&state_path("c")).refused(409, "wrong_shard");
 
     let [served, frozen] = [b"a", b"c"].map(|key| Bucket::of(key));

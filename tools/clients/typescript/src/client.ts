@@ -493,7 +493,9 @@ export class Client {
   }
 
   async *#scanPages(path: string, at: string | undefined): AsyncGenerator<Entry> {
-    for (let page: Page<Entry> = await this.#json(path, { at }); ;) {
+    let page: Page<Entry> = await this.#json(path, { at });
+    if ("sharded" in page) console.warn("the namespace is sharded, and this scan covers only one shard; use Shards");
+    for (;;) {
       yield* page.entries;
       if (page.next === null) return;
       const { next, height } = page;

@@ -7,6 +7,8 @@ import { ALL_BUCKETS, type Ring, decodeBuckets, ringOwners } from "./ring.js";
 import { baseUrl } from "./transport.js";
 
 const MOST_SHARDS = 64;
+/** The age at which a survey is repeated, and how long it waits for a shard. */
+const [SURVEY_INTERVAL_MS, SURVEY_WAIT_MS] = [30_000, 2_000];
 
 /** What the administrators have recorded about another ledger. */
 export interface Link {
@@ -54,7 +56,33 @@ export interface Table {
   first: string;
 }
 
-/** Routes by the first ledger's ring until a shard refuses a bucket, and then by what the shards serve. */
+/** What a shard has said about itself. */
+interface Claim {
+  ring: Ring;
+  serving: Set<number>;
+  frozen: number[];
+}
+
+/**
+ * The shard with the best claim to each bucket: the newest ring, then serving rather than frozen, then as planned.
+ *
+ * A shard with an old ring may have been restored from a backup, and still claim what it has handed over since. So it
+ * gets a bucket only if the planned shard has responded and does not claim it.
+ */
+function assign(newest: Ring, claims: [string, Claim][], responding: Set<string>): string[] {
+  const best = ringOwners(newest).map((planned) => ({ planned, network: planned, rank: -1n }));
+  for (const [network, { ring, serving, frozen }] of claims) {
+    for (const bucket of [...serving, ...frozen]) {
+      const owner = best[bucket];
+      if (!owner || (ring.epoch < newest.epoch && !responding.has(owner.planned))) continue;
+      const rank = ring.epoch * 4n + BigInt(serving.has(bucket)) * 2n + BigInt(network === owner.planned);
+      if (rank > owner.rank) Object.assign(owner, { network, rank });
+    }
+  }
+  return best.map(({ network }) => network);
+}
+
+/** Routes by what the shards serve. A survey reads that at the start, after a refusal, and from time to time. */
 export class Routes {
   readonly path: string;
   readonly timeoutMs: number;
@@ -64,7 +92,9 @@ export class Routes {
   readonly #links = new Map<string, Link>();
   readonly #shards = new Map<string, { shard: Shard; impatient: Client }>();
   #table: Table | undefined;
-  #survey: Promise<void> | undefined;
+  #survey: Promise<Table> | undefined;
+  #surveyedAt = 0;
+  readonly #claims = new Map<string, Claim>();
 
   constructor(client: Client, namespace: string, { urls = {}, connect, timeoutMs = 30_000 }: RouteOptions) {
     [this.#client, this.#connect, this.timeoutMs] = [client, connect, timeoutMs];
@@ -73,7 +103,10 @@ export class Routes {
   }
 
   async table(): Promise<Table> {
-    if (this.#table) return this.#table;
+    return this.#table ?? this.survey();
+  }
+
+  async #readFirst(): Promise<Omit<Table, "owners">> {
     const state = await this.#client.ask<State>(this.path).catch((cause: unknown) => {
       if (!(cause instanceof Refused && ["not_sharded", "no_route"].includes(cause.code))) throw cause;
       throw new NoRoute("the namespace is not sharded on this network; use the Client itself", { cause });
@@ -81,7 +114,7 @@ export class Routes {
     const [ring, client] = [this.#learn(state), this.#client];
     const { name } = await client.network();
     this.#shards.set(state.network, { shard: { network: state.network, name, client }, impatient: client.impatient() });
-    return (this.#table ??= { ring, owners: ringOwners(ring), first: state.network });
+    return { ring, first: state.network };
   }
 
   async shard(network: string): Promise<Shard> {
@@ -90,12 +123,14 @@ export class Routes {
 
   /** An impatient client, because a shard that does not respond may have been removed. The caller retries. */
   async client(network: string): Promise<Client> {
+    // Before it has sharded the namespace, it would accept any key, and could then no longer become a shard.
+    if (!this.#claims.has(network)) await this.#readClaim(network);
     return (await this.#open(network)).impatient;
   }
 
   /** Repeats `attempt` while it has no effect because of a wrong shard, a silent one, or a lock. */
   async retry<T>(attempt: (table: Table) => Promise<T>, lockTimeoutMs = this.timeoutMs): Promise<T> {
-    await this.table();
+    await (performance.now() - this.#surveyedAt > SURVEY_INTERVAL_MS ? this.survey() : this.table());
     for (const [backoff, locks] = [new Backoff(this.timeoutMs), new Backoff(lockTimeoutMs)]; ; ) {
       try {
         return await attempt(await this.table());
@@ -105,7 +140,8 @@ export class Routes {
         if (code !== "wrong_shard" && !isPassing(cause)) throw cause;
         if (!(await backoff.wait())) {
           if (code !== "wrong_shard") throw cause;
-          throw new NoRoute("no shard serves the bucket: it is being moved; see `quipu shard list`", { cause });
+          const reason = "it is being moved, or its shard is not ready; see `quipu shard list`";
+          throw new NoRoute(`no shard serves the bucket: ${reason}`, { cause });
         }
       }
       await this.survey();
@@ -113,33 +149,50 @@ export class Routes {
   }
 
   /** Updates the table. Concurrent calls share one update. */
-  survey(): Promise<void> {
+  survey(): Promise<Table> {
     return (this.#survey ??= this.#readShards().finally(() => (this.#survey = undefined)));
   }
 
   /** Reads what each ledger of the newest ring serves. Former ledgers are read only while buckets are missing. */
-  async #readShards(): Promise<void> {
-    const table = { ...(await this.table()) };
-    const asked = new Set<string>();
-    const served = new Map<number, string>();
+  async #readShards(): Promise<Table> {
+    this.#surveyedAt = performance.now();
+    const table = { ...(this.#table ?? (await this.#readFirst())) };
+    const [asked, responding, held] = [new Set<string>(), new Set<string>(), new Set<number>()];
     const read = async (network: string) => {
       asked.add(network);
-      const state = await (await this.client(network)).ask<State>(this.path);
-      const ring = this.#learn(state);
+      const { ring, serving, frozen } = await this.#readClaim(network);
       if (ring.epoch > table.ring.epoch) table.ring = ring;
-      for (const frozen of state.outgoing?.buckets.map(Number) ?? []) served.set(frozen, served.get(frozen) ?? network);
-      for (const bucket of decodeBuckets(state.serving)) served.set(bucket, network);
+      for (const bucket of [...serving, ...frozen]) held.add(bucket);
+      responding.add(network);
     };
+    // A timer cannot be longer than 2^31 ms.
+    const waitMs = Math.min(Math.max(SURVEY_WAIT_MS, this.timeoutMs / 15), 2 ** 30);
     for (;;) {
       const unasked = (networks: string[]) => networks.filter((network) => !asked.has(network));
       let next = unasked(table.ring.ledgers);
       // The latest former ledger comes first, because earlier ones may have been shut down.
-      if (next.length === 0 && served.size < ALL_BUCKETS.length) next = unasked(table.ring.former).slice(-1);
+      if (next.length === 0 && held.size < ALL_BUCKETS.length) next = unasked(table.ring.former).slice(-1);
       if (next.length === 0) break;
       // The request that needs a ledger reports its error.
-      await Promise.allSettled(next.map(read));
+      let timer: ReturnType<typeof setTimeout> | undefined;
+      await Promise.race([Promise.allSettled(next.map(read)), new Promise((end) => (timer = setTimeout(end, waitMs)))]);
+      clearTimeout(timer);
     }
-    this.#table = { ...table, owners: ringOwners(table.ring).map((planned, bucket) => served.get(bucket) ?? planned) };
+    const claims = [...this.#claims].filter(([network]) => asked.has(network));
+    return (this.#table = { ...table, owners: assign(table.ring, claims, responding) });
+  }
+
+  async #readClaim(network: string): Promise<Claim> {
+    const { shard, impatient } = await this.#open(network);
+    const state = await impatient.ask<State>(this.path).catch((cause: unknown) => {
+      if (!(cause instanceof Refused && cause.code === "not_sharded")) throw cause;
+      this.#claims.delete(network);
+      throw new Refused(409, { code: "wrong_shard", detail: `${shard.name} is not a shard yet` });
+    });
+    const [serving, frozen] = [new Set(decodeBuckets(state.serving)), state.outgoing?.buckets.map(Number) ?? []];
+    const claim = { ring: this.#learn(state), serving, frozen };
+    this.#claims.set(network, claim);
+    return claim;
   }
 
   /** Keeps the links in a ledger's description of its shard, and returns its ring. */

@@ -137,6 +137,8 @@ export class Shards {
   async history(key: Data, { former = true }: { former?: boolean } = {}): Promise<ShardChange[]> {
     const [stored, ring] = [storedKey(key), await this.ring()];
     const read = (network: string) => this.#routes.retry(() => this.#historyOn(network, stored));
+    // No key has moved yet.
+    if (ring.epoch === 1n) return read((await this.#routes.table()).owners[bucketOf(key)]!);
     const histories = await Promise.all([...ring.ledgers, ...(former ? ring.former : [])].map(read));
     return histories.flat().sort((a, b) => Number(a.time ?? 0) - Number(b.time ?? 0));
   }

@@ -159,6 +159,22 @@ test("locked writes are signed again", live, async (t) => {
   assert.deepEqual(await values(router, keys), ["plain", "routed"]);
 });
 
+test("a ledger that is not a shard yet gets no write", live, async (t) => {
+  const { shards } = await client().ask("/v1/shards/default");
+  // One answer is for the survey, and one for the check before the write.
+  const lies = { "/shards": refuse(404, "not_sharded"), "/shards/": refuse(404, "not_sharded") };
+  const gateway = await startGateway(t, shards.find(({ name }) => name === "shard2").urls[0], lies);
+  const router = new Shards(client(), "default", { urls: { shard2: gateway.url }, timeoutMs: 0 });
+  await assert.rejects(router.apply(putAll(await spread(new Shards(client()), "ts/early/"), "early")), /not ready/);
+  assert.equal(gateway.signed.size, 0);
+});
+
+test("a plain client does not scan one shard in silence", live, async (t) => {
+  const warn = t.mock.method(console, "warn", () => {});
+  await take(client().scan(""));
+  assert.match(warn.mock.calls[0].arguments[0], /only one shard/);
+});
+
 test("a lying gateway of another shard gets one signature", live, async (t) => {
   const { shards } = await client().ask("/v1/shards/default");
   const gateway = await startGateway(t, shards.find(({ name }) => name === "shard2").urls[0]);
@@ -256,8 +272,8 @@ test("shards change under a running client", live, async () => {
 
   // Each link must be advanced before it accepts a proof.
   await during("members", () => {});
+  const member = ["member", "add", "typescript", quipu.publicKey(quipu.generateKey())];
   for (const name of ["shard1", "shard3"]) {
-    const member = ["member", "add", "typescript", quipu.publicKey(quipu.generateKey())];
     execFileSync("quipu", ["--network", join(DIR, "net", name), ...member]);
   }
   const last = await spread(router, "ts/both/");

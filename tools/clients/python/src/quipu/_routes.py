@@ -3,6 +3,7 @@
 import contextlib
 import copy
 import re
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -13,6 +14,8 @@ from quipu._ring import BUCKETS, Ring, decode_buckets
 T = TypeVar("T")
 
 _MOST_SHARDS = 64
+# Seconds after which a survey is repeated, and for which it waits for each node.
+_SURVEY_INTERVAL, _SURVEY_WAIT = 30, 2
 
 
 class Link(NamedTuple):
@@ -39,10 +42,34 @@ Connect: TypeAlias = Callable[[Link], quipu.Client | None]
 Urls: TypeAlias = Mapping[str, str | Sequence[str]]
 
 
-def impatient(client: quipu.Client) -> quipu.Client:
+class Claim(NamedTuple):
+    """What a shard has said about itself."""
+
+    epoch: int  # of its own ring
+    serving: set[int]
+    frozen: set[int]
+
+
+def assign(ring: Ring, claims: Mapping[str, Claim], responding: set[str]) -> list[str]:
+    """The shard with the best claim to each bucket: the newest ring, then serving rather than frozen, then as planned.
+
+    A shard with an old ring may have been restored from a backup, and still claim what it has handed over since. So it
+    gets a bucket only if the planned shard has responded and does not claim it."""
+    planned = ring.owners()
+    best = [(0, False, False, network) for network in planned]
+    for network, (epoch, serving, frozen) in claims.items():
+        for bucket in (serving | frozen).intersection(range(BUCKETS)):
+            if epoch >= ring.epoch or planned[bucket] in responding:
+                best[bucket] = max(best[bucket], (epoch, bucket in serving, network == planned[bucket], network))
+    return [network for *_, network in best]
+
+
+def impatient(client: quipu.Client, timeout: float | None = None) -> quipu.Client:
     """A copy that gives each node only one attempt, because a shard that does not respond may have been removed."""
     other = copy.copy(client)
     other.nodes, other._is_impatient = list(client.nodes), True
+    if timeout is not None:
+        other.timeout = min(other.timeout, timeout)
     return other
 
 
@@ -61,7 +88,7 @@ def _fetch_block_zero(client: quipu.Client, network: str, name: str) -> Any:
 
 
 class Routes:
-    """Routes by the first ledger's ring until a shard refuses a bucket, and then by what the shards serve."""
+    """Routes by what the shards serve. A survey reads that at the start, after a refusal, and from time to time."""
 
     def __init__(
         self, client: quipu.Client, namespace: str, urls: Urls, connect: Connect | None, timeout: float
@@ -76,6 +103,8 @@ class Routes:
         self._shards: dict[str, Shard] = {}
         self._hasty: dict[str, quipu.Client] = {}
         self._table: tuple[Ring, list[str]] | None = None
+        self._claims: dict[str, Claim] = {}
+        self._surveyed_at = 0.0
 
     def table(self) -> tuple[Ring, list[str]]:
         """The newest ring that the client has seen, and the ledger that is believed to serve each bucket."""
@@ -87,29 +116,34 @@ class Routes:
                     raise NoRoute("the namespace is not sharded on this network; use the Client itself") from refused
                 raise
             self._add(self.first(), None, self._client)
-            self._table = ring, ring.owners()
+            return self._survey_from(ring)
         return self._table
 
     def first(self) -> str:
         return self._client.network_id()
 
-    def shard(self, network: str) -> Shard:
+    def shard(self, network: str, wait: float | None = None) -> Shard:
         if network not in self._shards:
             link = self._links.get(network, Link(network, network, []))
             link = link._replace(urls=self._urls.get(network) or self._urls.get(link.name) or link.urls)
             client = self._connect(link) if self._connect else None
             needs_genesis = client is None and self._client._verifies()
-            self._add(network, link.name, client or self._default_client(link), needs_genesis)
+            self._add(network, link.name, client or self._default_client(link), needs_genesis, wait)
         return self._shards[network]
 
     def client(self, network: str) -> quipu.Client:
         """An impatient client for a ledger. The caller repeats its requests."""
         self.shard(network)
+        if network not in self._claims:
+            # Before it has sharded the namespace, it would accept any key, and could then no longer become a shard.
+            self._read_claim(network, None)
         return self._hasty[network]
 
     def retry(self, attempt: Callable[[], T], lock_timeout: float | None = None) -> T:
         """Repeats `attempt` while it has no effect because of a wrong shard, a silent one, or a lock."""
         self.table()
+        if time.monotonic() - self._surveyed_at > _SURVEY_INTERVAL:
+            self.survey()
         backoff = quipu._Backoff(self.timeout)
         locks = quipu._Backoff(self.timeout if lock_timeout is None else lock_timeout)
         while True:
@@ -124,29 +158,51 @@ class Routes:
                 if not backoff.wait():
                     if code != "wrong_shard":
                         raise
-                    raise NoRoute("no shard serves the bucket: it is being moved; see `quipu shard list`") from error
+                    cause = "it is being moved, or its shard is not ready"
+                    raise NoRoute(f"no shard serves the bucket: {cause}; see `quipu shard list`") from error
             self.survey()
 
     def survey(self) -> None:
         """Reads what each ledger of the newest ring serves. Former ledgers are read only while buckets are missing."""
-        ring = self.table()[0]
+        if self._table is None:
+            self.table()
+        else:
+            self._survey_from(self._table[0])
+
+    def _survey_from(self, ring: Ring) -> tuple[Ring, list[str]]:
+        self._surveyed_at = time.monotonic()
         asked: set[str] = set()
-        served: dict[int, str] = {}
+        responding: set[str] = set()
+        held: set[int] = set()
         while True:
             # The latest former ledger comes first, because earlier ones may have been shut down.
-            former = ring.former[::-1] if len(served) < BUCKETS else ()
+            former = ring.former[::-1] if len(held) < BUCKETS else ()
             network = next((network for network in (*ring.ledgers, *former) if network not in asked), None)
             if network is None:
                 break
             asked.add(network)
-            # The request that needs this ledger reports its error.
-            with contextlib.suppress(quipu.Error):
-                state = self.client(network).ask(self.path)
-                ring = max(ring, self._learn(state), key=lambda ring: ring.epoch)
-                frozen = map(int, state["outgoing"]["buckets"] if state["outgoing"] else ())
-                served = dict.fromkeys(frozen, network) | served
-                served |= dict.fromkeys(decode_buckets(state["serving"]), network)
-        self._table = ring, [served.get(bucket, planned) for bucket, planned in enumerate(ring.owners())]
+            # The request that needs this ledger reports its error, also one of `connect`.
+            with contextlib.suppress(Exception):
+                own, claim = self._read_claim(network, max(_SURVEY_WAIT, self.timeout / 15))
+                ring = max(ring, own, key=lambda ring: ring.epoch)
+                held |= claim.serving | claim.frozen
+                responding.add(network)
+        claims = {network: claim for network, claim in self._claims.copy().items() if network in asked}
+        self._table = table = ring, assign(ring, claims, responding)
+        return table
+
+    def _read_claim(self, network: str, wait: float | None) -> tuple[Ring, Claim]:
+        name = self.shard(network, wait).name
+        try:
+            state = impatient(self._hasty[network], wait).ask(self.path)
+        except quipu.Refused as refused:
+            if refused.code != "not_sharded":
+                raise
+            self._claims.pop(network, None)
+            raise quipu.Refused(409, {"code": "wrong_shard", "detail": f"{name} is not a shard yet"}) from refused
+        ring, frozen = self._learn(state), state["outgoing"]["buckets"] if state["outgoing"] else ()
+        self._claims[network] = claim = Claim(ring.epoch, decode_buckets(state["serving"]), set(map(int, frozen)))
+        return ring, claim
 
     def _learn(self, state: Any) -> Ring:
         """Keeps the links in a ledger's description of its shard, and returns its ring."""
@@ -167,9 +223,11 @@ class Routes:
         client.tls = self._client.tls
         return client
 
-    def _add(self, network: str, name: str | None, client: quipu.Client, needs_genesis: bool = False) -> None:
+    def _add(
+        self, network: str, name: str | None, client: quipu.Client, needs_genesis: bool = False, wait: float | None = None
+    ) -> None:
         # Another ledger would report the shard's keys as absent.
-        hasty = client if name is None else impatient(client)
+        hasty = client if name is None else impatient(client, wait)
         found = hasty.network()
         if found["network"] != network:
             raise NoRoute(f"{client.nodes[0]} is a node of network {found['network']}, not {network}; correct its URL")

@@ -67,7 +67,7 @@ class Shards:
     `client` is for any one shard. The others are reached at the URLs in their links, or in `urls`, by name or network
     id. They get the client's key, certificates and timeout, but not its token. To change that, pass `connect`, which
     returns the client for a link, or None for the default. A call waits `timeout` seconds for a bucket that is moving,
-    a lock, or a shard that does not respond. Like a `Client`, an instance is for one thread."""
+    a lock, or a shard that does not respond. Threads can share an instance."""
 
     def __init__(
         self,
@@ -136,6 +136,9 @@ class Shards:
         also needs the shards that were removed, unless `former` is False."""
         stored, ring = stored_key(key), self.ring()
         networks = ring.ledgers + (ring.former if former else ())
+        if ring.epoch == 1:
+            # No key has moved yet.
+            networks = (self._routes.table()[1][bucket_of(key)],)
         histories = [self._routes.retry(partial(self._history_on, network, stored)) for network in networks]
         return list(heapq.merge(*histories, key=lambda change: int(change.get("time") or 0)))
 
