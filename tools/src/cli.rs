@@ -5,12 +5,13 @@
 
 #[cfg(test)]
 mod help_tests;
+mod sharded;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
@@ -305,10 +306,12 @@ impl Command {
 /// Returns the exit code after printing the help, the version or a usage error.
 pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
     let args: Vec<OsString> = std::env::args_os().collect();
-    let error = match Cli::try_parse_from(&args) {
-        Ok(mut cli) => {
+    let matches = Cli::command().try_get_matches_from(&args);
+    let error = match matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
+        Ok((mut cli, matches)) => {
             cli.global.network = cli.global.network.filter(|path| !path.as_os_str().is_empty());
             let output = Output::new(cli.global.output);
+            sharded::resolve(&mut cli.global, &matches, output).map_err(|error| output.report_error(&error))?;
             return Ok((cli, output));
         }
         Err(error) => error,

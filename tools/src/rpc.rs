@@ -12,6 +12,7 @@ pub(crate) mod origin;
 pub(crate) mod queried_node;
 pub(crate) mod recoveries;
 pub(crate) mod refusal;
+pub(crate) mod shard_set;
 pub(crate) mod shards;
 pub(crate) mod signer;
 pub(crate) mod submit;

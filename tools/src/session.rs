@@ -39,6 +39,7 @@ pub(crate) const SUBMIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A client for one network, with its genesis and the user's key.
+#[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) genesis: Genesis,
     pub(crate) key: SecretKey,
@@ -82,7 +83,21 @@ impl Session {
     }
 
     fn new(global: &GlobalArgs, genesis: Genesis, key: SecretKey) -> Result<Self, CliError> {
-        let contacts = global.contacts();
+        Self::connect(genesis, key, global.contacts(), global.timeout)
+    }
+
+    /// Opens another session to the same network, with `key`.
+    pub(crate) fn reopen_with(&self, key: &SecretKey) -> Result<Self, CliError> {
+        Self::connect(self.genesis.clone(), key.clone(), self.contacts.clone(), self.timeout)
+    }
+
+    /// Opens a session that also tries the seed nodes `contacts`.
+    pub(crate) fn connect(
+        genesis: Genesis,
+        key: SecretKey,
+        contacts: Vec<SeedNode>,
+        timeout: Option<Duration>,
+    ) -> Result<Self, CliError> {
         let client = Client::for_network(
             known_network(genesis.block(), &contacts),
             &key,
@@ -92,7 +107,7 @@ impl Session {
             genesis,
             key,
             client,
-            timeout: global.timeout,
+            timeout,
             contacts,
         })
     }

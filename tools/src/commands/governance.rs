@@ -1,5 +1,6 @@
 //! Commands that create a network and change its membership: keys, genesis, nodes, members and parameters.
 
+pub(crate) mod agreement;
 pub(crate) mod genesis;
 pub(crate) mod key;
 pub(crate) mod linking;

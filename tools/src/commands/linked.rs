@@ -5,3 +5,4 @@ pub(crate) mod link;
 pub(crate) mod relay;
 pub(crate) mod shard;
 mod shard_list;
+mod shard_progress;

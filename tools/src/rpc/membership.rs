@@ -84,6 +84,23 @@ impl FetchedMembership {
         Self::from_block(executed.ok_or_else(missing)?.block).map(Some)
     }
 
+    /// Whether this membership or an earlier one satisfies `test`.
+    pub(crate) async fn ever(
+        &self,
+        client: &Client,
+        timeout: Duration,
+        test: &dyn Fn(&Membership) -> bool,
+    ) -> Result<bool, CliError> {
+        let mut next = Some(self.clone());
+        while let Some(fetched) = next {
+            if test(&fetched.membership) {
+                return Ok(true);
+            }
+            next = fetched.previous(client, timeout).await?;
+        }
+        Ok(false)
+    }
+
     /// The hash of the request that produced this block, and whether the change is complete (false in the joint phase).
     pub(crate) fn request(&self) -> Option<(Hash, bool)> {
         let Items::Membership(record) = &self.block.body().items else {

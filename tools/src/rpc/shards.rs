@@ -34,7 +34,7 @@ pub(crate) enum Routed<T> {
 
 /// The sharded namespaces of a ledger, with their rings.
 #[derive(Default)]
-pub(crate) struct Rings(Vec<(Namespace, Ring)>);
+pub(crate) struct Rings(pub(super) Vec<(Namespace, Ring)>);
 
 /// Like [`Session::run`], for work that may also connect to other shards. `timeout` is that of each request to them.
 pub(crate) fn run_with_ledgers<T>(
@@ -51,12 +51,35 @@ pub(crate) fn run_with_ledgers<T>(
     })
 }
 
+/// Notes that `what` covers only the session's ledger, if that is a shard.
+pub(crate) async fn note_one_shard(session: &Session, global: &GlobalArgs, output: Output, what: &str) {
+    let ledger = session.ledger(global, Duration::from_secs(2));
+    if !output.is_json()
+        && Rings::read(&ledger, ledger.timeout)
+            .await
+            .is_ok_and(|rings| rings.networks().len() > 1)
+    {
+        let name = &ledger.name;
+        output.note(format_args!(
+            "note: {what} covers only shard '{name}'; `quipu shard list` shows the others"
+        ));
+    }
+}
+
 /// Adds the field `shard` to a JSON object, if there is a shard.
 pub(crate) fn with_shard(object: Value, shard: Option<&str>) -> Value {
     match shard {
         Some(name) => with_fields(object, [("shard", json!(name))]),
         None => object,
     }
+}
+
+/// Adds the names of the shards that did not respond to the JSON output.
+pub(crate) fn with_missing(object: Value, missing: &[String]) -> Value {
+    if missing.is_empty() {
+        return object;
+    }
+    with_fields(object, [("missing_shards", json!(missing))])
 }
 
 /// The client for `namespace`, if that is sharded on the first ledger.
@@ -117,8 +140,16 @@ pub(crate) async fn unless_sharded<T>(
 impl Rings {
     /// Reads the rings from the local state of one of the ledger's nodes.
     pub(crate) async fn read(ledger: &Ledger, timeout: Duration) -> Result<Self, CliError> {
+        Self::read_with(ledger, Consistency::Local, timeout).await
+    }
+
+    pub(super) async fn read_with(
+        ledger: &Ledger,
+        consistency: Consistency,
+        timeout: Duration,
+    ) -> Result<Self, CliError> {
         let (system, mut options) = (system_namespace(), ReadOptions::default());
-        (options.limit, options.consistency) = (MAX_RINGS, Consistency::Local);
+        (options.limit, options.consistency) = (MAX_RINGS, consistency);
         let listing = ledger.client.scan(&system, RING_PREFIX.as_bytes(), &options, timeout);
         let decode = |entry: &Entry| Some((Ring::namespace_of(&entry.key)?, decode_ring(entry, ledger)?));
         Ok(Self(listing.await?.items.iter().filter_map(decode).collect()))

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::linked::{Ledger, Ledgers, LinkedError};
-use quipu_client::{ClientError, ReadError, WriteError};
+use quipu_client::{ClientError, ReadError, SeedNode, WriteError};
 use quipu_crypto::id::NetworkId;
-use quipu_genesis::Genesis;
+use quipu_crypto::key::SecretKey;
+use quipu_genesis::{Genesis, GenesisDocument};
 use quipu_ledger::display::escape_inline;
+use quipu_ledger::link::Contact;
 use quipu_ledger::policy::Detail;
 
-use super::{CLIENT_KEY_FILE, Session, block_on, cache_dir, genesis_of, key_of, passphrase};
+use super::{CLIENT_KEY_FILE, GENESIS_FILE, Session, block_on, cache_dir, genesis_of, key_of, passphrase};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 
@@ -46,6 +48,17 @@ impl From<IdentityArgs> for LedgerArgs {
         let (others, keys) = (Vec::new(), Vec::new());
         Self { others, keys, identity }
     }
+}
+
+/// The directory of the shard with this number, from 1, in a sharded development network.
+pub(crate) fn shard_dir(root: &Path, number: usize) -> PathBuf {
+    root.join(format!("shard{number}"))
+}
+
+/// The directories of the shards in `root`. Empty unless it is a sharded development network.
+pub(crate) fn shard_dirs(root: &Path) -> Vec<PathBuf> {
+    let dirs = (1..).map(|number| shard_dir(root, number));
+    dirs.take_while(|dir| dir.join(GENESIS_FILE).is_file()).collect()
 }
 
 impl LedgerArgs {
@@ -144,6 +157,18 @@ impl Session {
         }
     }
 
+    /// A session with `key` to the ledger of a link. Fails unless the link has the genesis of `network`.
+    pub(crate) fn linked(&self, network: NetworkId, contact: &Contact, key: &SecretKey) -> Result<Self, CliError> {
+        let genesis = GenesisDocument::parse(&contact.genesis)
+            .ok()
+            .and_then(|document| document.validate().ok());
+        let genesis = genesis.filter(|genesis| genesis.network_id() == network);
+        let genesis = genesis.ok_or(LinkedError::UnknownLedger(network))?;
+        let seed = |(key, address): &(_, String)| SeedNode::try_from(format!("{key}@{address}")).ok();
+        let contacts = contact.nodes.iter().filter_map(seed).collect();
+        Self::connect(genesis, key.clone(), contacts, self.timeout)
+    }
+
     /// A session that shares the connections of `ledger`.
     pub(crate) fn of_ledger(ledger: &Ledger, global: &GlobalArgs) -> Self {
         Self {
@@ -239,6 +264,16 @@ impl From<LinkedError> for CliError {
             ),
             LinkedError::RingsDiffer(..) => Self::refused(Detail::NotPlanned, message)
                 .hint("repeat `quipu shard add` or `quipu shard remove` with the administrators of every shard"),
+            LinkedError::NotJoined(_) => with(
+                ExitKind::Unavailable,
+                "wrong_shard",
+                "send the remaining requests of `quipu shard init` or `quipu shard add`, or repeat that command",
+            ),
+            LinkedError::RolledBack(..) => with(
+                ExitKind::Failure,
+                "rolled_back",
+                "rebuild that shard from a backup or an archive that is newer than its last move",
+            ),
             LinkedError::Aborted(..) => with(ExitKind::Rejected, "aborted", ""),
             LinkedError::InDoubt(_, Some(cause)) if cause.is_permanent() => {
                 let remedy = Self::from(*cause).hint;

@@ -3,4 +3,5 @@
 mod faults;
 mod intents;
 mod market;
+pub(crate) mod one_network;
 mod shards;

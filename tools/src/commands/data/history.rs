@@ -18,7 +18,7 @@ use crate::output::format::{read_bytes, read_version, with_fields};
 use crate::output::{Output, describe};
 use crate::rpc::origin::TransactionOrigin;
 use crate::rpc::origin::fetch::OriginFetcher;
-use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_shard};
+use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_missing, with_shard};
 use crate::session::{READ_TIMEOUT, Session};
 
 /// Read all versions of a key, oldest first.
@@ -88,7 +88,7 @@ impl History {
         let (next, height) = (page.next.map(|it| it.to_string()), page.height.map(|it| it.to_string()));
         if output.is_json() {
             let json = with_fields(json!({"next": next, "height": height}), [("entries", entries.into())]);
-            return output.line(sharded::with_missing(json, &page.missing));
+            return output.line(with_missing(json, &page.missing));
         }
         if let Some(next) = next {
             let at = height.map(|height| format!(" --at {height}")).unwrap_or_default();

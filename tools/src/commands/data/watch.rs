@@ -13,6 +13,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::rpc::block::BlockWithOutcomes;
 use crate::rpc::origin::fetch::OriginFetcher;
+use crate::rpc::shards::note_one_shard;
 use crate::session::Session;
 
 /// Default time to keep retrying while no node responds.
@@ -43,7 +44,10 @@ impl Watch {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         let retry_timeout = global.timeout.unwrap_or(RETRY_TIMEOUT);
-        session.run(self.follow(&session, retry_timeout, output))
+        session.run(async {
+            note_one_shard(&session, global, output, "this stream").await;
+            self.follow(&session, retry_timeout, output).await
+        })
     }
 
     async fn follow(&self, session: &Session, retry_timeout: Duration, output: Output) -> Result<(), CliError> {

@@ -19,17 +19,15 @@ use crate::commands::governance::reconfigure::ActionArgs;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::session::ledgers::LedgerArgs;
+pub(crate) use crate::session::ledgers::{shard_dir, shard_dirs};
 use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE, SUBMIT_TIMEOUT};
 
-/// The directory of the shard with this number, from 1.
-pub(crate) fn shard_dir(root: &Path, number: usize) -> PathBuf {
-    root.join(format!("shard{number}"))
-}
-
-/// The directories of the shards in `root`. Empty unless it is a sharded development network.
-pub(crate) fn shard_dirs(root: &Path) -> Vec<PathBuf> {
-    let dirs = (1..).map(|number| shard_dir(root, number));
-    dirs.take_while(|dir| dir.join(GENESIS_FILE).is_file()).collect()
+/// Whether a majority of the nodes of the development network in `dir` have a process.
+pub(crate) fn is_running(dir: &Path) -> bool {
+    Devnet::open(dir).is_ok_and(|devnet| {
+        let running = devnet.nodes.iter().filter(|node| matches!(node.process(), Ok(Some(_))));
+        running.count() > devnet.nodes.len() / 2
+    })
 }
 
 /// The HTTP URLs of the nodes of those `dirs` that are development networks.

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use quipu_client::protocol::OrderingEngine;
 use quipu_crypto::id::Slot;
+use quipu_node::config;
 use quipu_ring::MAX_PEERS_PER_MEMBER;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -225,14 +226,23 @@ impl Up {
     }
 }
 
-/// Creates or starts the shard in `dir`, with as many nodes as the first shard of `root`, and leaves it running.
-pub(crate) fn start_shard(root: &Path, dir: &Path, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-    let nodes = Devnet::open(&shards::shard_dir(root, 1))?.nodes.len();
+/// Creates or starts the shard in `dir`, and leaves it running. It gets the engine of the shard in `model`, and as many
+/// nodes and archive peers.
+pub(crate) fn start_shard(
+    root: &Path,
+    dir: &Path,
+    model: &Path,
+    global: &GlobalArgs,
+    output: Output,
+) -> Result<(), CliError> {
+    let model = Devnet::open(model)?;
+    let mut configs = model.nodes.iter().filter_map(|node| config::read_all(&node.dir).ok());
+    let has_paxos = configs.any(|(_, extra)| extra.engine != config::ExtraSections::default().engine);
     let up = Up {
         dir: DevnetArgs { dir: None },
-        nodes: u32::try_from(nodes).ok(),
-        engine: None,
-        archive_peers: None,
+        nodes: u32::try_from(model.nodes.len()).ok(),
+        engine: has_paxos.then_some(EngineArg::Paxos),
+        archive_peers: u8::try_from(model.peers.len()).ok().filter(|count| *count > 0),
         shards: None,
         detach: true,
     };

@@ -133,8 +133,24 @@ pub(crate) async fn plan_ring(
         for (network, contact) in &contacts {
             urls.entry(*network).or_insert_with(|| contact.urls.clone());
         }
-        policies.push(ledger.governance().await?.policy(namespace));
-        check_joinable(&ledger, namespace, ring, current.as_ref(), &policies).await?;
+        let policy = ledger.governance().await?.policy(namespace);
+        let is_listed = ledger
+            .client
+            .membership(ledger.timeout)
+            .await?
+            .rights(namespace)
+            .is_some();
+        // A shard that is added later inherits the namespace with its policy.
+        let inherits = ring.epoch > 1 && !is_listed;
+        policies.extend((!inherits || policy.is_some()).then_some(policy));
+        check_joinable(
+            &ledger,
+            (namespace, is_listed || inherits),
+            ring,
+            current.as_ref(),
+            &policies,
+        )
+        .await?;
         states.push((ledger, contacts, current));
     }
     let (mut described, mut plan) = (BTreeMap::new(), ActionPlan::new());
@@ -174,7 +190,7 @@ pub(crate) async fn plan_ring(
 /// Fails if `ledger` cannot take `ring`. `policies` are those that the namespace has on the ledgers so far.
 async fn check_joinable(
     ledger: &Ledger,
-    namespace: &Namespace,
+    (namespace, exists): (&Namespace, bool),
     ring: &Ring,
     current: Option<&Ring>,
     policies: &[Option<Policy>],
@@ -196,13 +212,7 @@ async fn check_joinable(
         "is already sharded with another ring"
     } else if current.is_none() && has_keys(&ledger.client, namespace, ledger.timeout).await? {
         "already has keys"
-    } else if ledger
-        .client
-        .membership(ledger.timeout)
-        .await?
-        .rights(namespace)
-        .is_none()
-    {
+    } else if !exists {
         "does not exist"
     } else {
         return Ok(());

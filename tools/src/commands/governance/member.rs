@@ -15,7 +15,7 @@ use quipu_node::api::http::view::MemberView;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::commands::governance::reconfigure::{Approvers, ChangeArgs, ReuseArgs, printable};
+use crate::commands::governance::reconfigure::{Approvers, ReuseArgs, SharedChangeArgs, printable};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
@@ -76,7 +76,7 @@ pub(crate) struct Add {
     #[command(flatten)]
     reuse: ReuseArgs,
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
     #[command(flatten, next_help_heading = "How to read --file")]
     format: RecordFileArgs,
 }
@@ -95,7 +95,7 @@ pub(crate) struct SetRoles {
     #[arg(long)]
     none: bool,
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -104,7 +104,7 @@ pub(crate) struct Revoke {
     #[arg(required = true)]
     names: Vec<String>,
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -115,7 +115,7 @@ pub(crate) struct Rotate {
     #[arg(value_name = "FILE|HEX")]
     member_key: String,
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
 }
 
 impl MemberCommand {
@@ -124,22 +124,34 @@ impl MemberCommand {
             Self::List(list) => list.run(global, output),
             Self::Add(add) => add.run(global, output),
             Self::SetRoles(set) => set.run(global, output),
-            Self::Revoke(revoke) => revoke.asking.request_change(global, output, |membership, _| {
-                revoke.names.iter().try_for_each(|name| {
-                    let key = find(membership, name)?.key;
-                    membership.members.retain(|member| member.key != key);
+            Self::Revoke(revoke) => revoke
+                .asking
+                .request_change(global, output, async |membership, context| {
+                    for name in &revoke.names {
+                        if !context.is_removed(membership, &has_member(name)).await? {
+                            let key = find(membership, name)?.key;
+                            membership.members.retain(|member| member.key != key);
+                        }
+                    }
                     Ok(())
-                })
-            }),
+                }),
             Self::Rotate(rotate) => {
                 let key = passphrase::public_key(&rotate.member_key)?;
-                rotate.asking.request_change(global, output, |membership, _| {
-                    find(membership, &rotate.name)?.key = key;
-                    Ok(())
-                })
+                rotate
+                    .asking
+                    .request_change(global, output, async |membership, context| {
+                        if !context.is_elsewhere(membership, &has_member(&rotate.name)) {
+                            find(membership, &rotate.name)?.key = key;
+                        }
+                        Ok(())
+                    })
             }
         }
     }
+}
+
+fn has_member(name: &str) -> impl Fn(&Membership) -> bool {
+    move |membership| membership.members.iter().any(|member| member.name == name)
 }
 
 /// Returns the member called `name`, or an error that says how to list them.
@@ -184,13 +196,16 @@ impl Add {
         let key = passphrase::public_key(key)?;
         self.asking
             .with_reuse(self.reuse)
-            .request_change(global, output, |membership, approvers| {
-                membership.members.push(Listed {
+            .request_change(global, output, async |membership, context| {
+                let member = Listed {
                     key,
                     name: name.to_owned(),
-                    organisation: self.organisation(membership, approvers)?,
-                    roles: self.roles.clone(),
-                });
+                    organisation: self.organisation(membership, context.approvers)?,
+                    roles: Vec::from_iter(BTreeSet::from_iter(self.roles.clone())),
+                };
+                if !(context.is_shard() && membership.members.contains(&member)) {
+                    membership.members.push(member);
+                }
                 Ok(())
             })
     }
@@ -200,14 +215,19 @@ impl Add {
         let file = file::MembersFile::read(path, &self.format)?;
         self.asking
             .with_reuse(self.reuse)
-            .request_change_with(global, output, async |membership, approvers, _| {
-                let organisation = self.organisation(membership, approvers)?;
+            .request(global, output, None, async |membership, context| {
+                let organisation = self.organisation(membership, context.approvers)?;
                 file.add_to(membership, &organisation, &roles)
             })
     }
 
     fn organisation(&self, membership: &Membership, approvers: &Approvers) -> Result<String, CliError> {
         let organisation = self.organisation.clone().or_else(|| approvers.organisation(membership));
+        // No administrator's key is needed for a shard that already has the member.
+        let organisation = organisation.or_else(|| match membership.organisations.as_slice() {
+            [only] => Some(only.name.clone()),
+            _ => None,
+        });
         organisation.ok_or_else(|| CliError::usage("specify the member's organisation with --organisation"))
     }
 }
@@ -219,8 +239,10 @@ impl SetRoles {
         if roles.is_empty() && !self.none {
             return Err(CliError::usage("no role was given").hint("to remove all roles, use --none"));
         }
-        self.asking.request_change(global, output, |membership, _| {
-            find(membership, &self.name)?.roles = roles;
+        self.asking.request_change(global, output, async |membership, context| {
+            if !context.is_elsewhere(membership, &has_member(&self.name)) {
+                find(membership, &self.name)?.roles.clone_from(&roles);
+            }
             Ok(())
         })
     }

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::reconfigure::{
-    ChangeArgs, Goal, has_keys, printable, require_policy_name, writers_text,
+    Goal, SharedChangeArgs, has_keys, printable, require_policy_name, writers_text,
 };
 use crate::commands::governance::{member, organisation};
 use crate::error::{CliError, ExitKind};
@@ -84,7 +84,7 @@ pub(crate) struct NamespaceDefinition {
     #[arg(long, required = true, value_name = "GRANT,...")]
     writers: Vec<String>,
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -93,7 +93,7 @@ pub(crate) struct Remove {
     #[arg(value_parser = read_namespace)]
     name: Name,
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
 }
 
 impl NamespaceCommand {
@@ -104,17 +104,30 @@ impl NamespaceCommand {
             Self::Add(add) => add.run(global, output),
             Self::SetWriters(definition) => {
                 let writers = read_writers(&definition.writers.join(","))?;
-                definition.asking.request_change(global, output, |membership, _| {
-                    require_grantees(membership, &writers)?;
-                    find(membership, &definition.name)?.writers = writers;
-                    Ok(())
-                })
+                definition
+                    .asking
+                    .request_change(global, output, async |membership, context| {
+                        if !context.is_elsewhere(membership, &|other| other.rights(&definition.name).is_some()) {
+                            require_grantees(membership, &writers)?;
+                            find(membership, &definition.name)?.writers.clone_from(&writers);
+                        }
+                        Ok(())
+                    })
             }
             Self::Remove(Remove { name, asking }) => {
-                asking.request_change_with(global, output, async |membership, _, client| {
+                asking.request(global, output, None, async |membership, context| {
+                    if context
+                        .is_removed(membership, &|other| other.rights(name).is_some())
+                        .await?
+                    {
+                        return Ok(Vec::new());
+                    }
                     find(membership, name)?;
                     membership.namespaces.retain(|listed| listed.name != *name);
-                    let policy = client.policy(name, global.timeout.unwrap_or(READ_TIMEOUT)).await?;
+                    let policy = context
+                        .client
+                        .policy(name, global.timeout.unwrap_or(READ_TIMEOUT))
+                        .await?;
                     Ok(Vec::from_iter(policy.map(|policy| policy_stays(name, policy))))
                 })
             }
@@ -131,11 +144,12 @@ impl Add {
             require_policy_name(name)?;
         }
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-        asking.request(global, output, goal.as_ref(), async |membership, _, client| {
-            let policy = client.policy(name, timeout).await?;
+        asking.request(global, output, goal.as_ref(), async |membership, context| {
+            let policy = context.client.policy(name, timeout).await?;
             if let Ok(listed) = find(membership, name) {
                 // The command is being repeated after an interruption.
-                if self.policy.is_some() && policy == self.policy && listed.writers == writers {
+                if self.policy.map_or(context.is_shard(), |wanted| policy == Some(wanted)) && listed.writers == writers
+                {
                     return Ok(Vec::new());
                 }
                 let hint = if self.policy.is_none() || policy == self.policy {
@@ -149,12 +163,17 @@ impl Add {
             require_grantees(membership, &writers)?;
             membership.namespaces.push(NamespaceRights {
                 name: name.clone(),
-                writers,
+                writers: writers.clone(),
             });
             let mut warnings = Vec::from_iter(policy.map(|policy| policy_stays(name, policy)));
-            if has_keys(client, name, timeout).await? {
+            if has_keys(context.client, name, timeout).await? {
                 warnings.push(format!(
                     "an earlier namespace '{name}' left keys in the state; the new namespace starts with them"
+                ));
+            }
+            if context.is_shard() {
+                warnings.push(format!(
+                    "each shard has its own keys in '{name}', unless you shard it with `quipu shard init`"
                 ));
             }
             Ok(warnings)
@@ -173,7 +192,7 @@ pub(crate) fn add_for_everyone(
     let definition = NamespaceDefinition {
         name: name.clone(),
         writers: vec![write_grant(&Grant::Everyone)],
-        asking: ChangeArgs::development(identity),
+        asking: SharedChangeArgs::development(identity),
     };
     let policy = Some(policy);
     Add { policy, definition }.run(global, output)

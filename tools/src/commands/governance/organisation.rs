@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::node;
-use crate::commands::governance::reconfigure::{ChangeArgs, ReuseArgs, printable, require_unused_key};
+use crate::commands::governance::reconfigure::{
+    EditContext, ReuseArgs, SharedChangeArgs, printable, require_unused_key,
+};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
@@ -54,7 +56,7 @@ pub(crate) struct Add {
     #[command(flatten)]
     reuse: ReuseArgs,
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -64,7 +66,7 @@ pub(crate) struct Remove {
     #[command(flatten)]
     threshold: ThresholdArgs,
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -75,7 +77,7 @@ pub(crate) struct Rotate {
     #[arg(value_name = "FILE|HEX")]
     new_key: String,
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
 }
 
 /// Changes `approvals` together with the number of organisations.
@@ -97,19 +99,29 @@ impl OrganisationCommand {
         match self {
             Self::List(list) => list.run(global, output),
             Self::Add(add) => add.run(global, output),
-            Self::Remove(removal) => removal.asking.request_change(global, output, |membership, _| {
-                removal.threshold.apply(membership);
-                remove(membership, &removal.name)
-            }),
+            Self::Remove(removal) => removal
+                .asking
+                .request_change(global, output, async |membership, context| {
+                    if context.is_removed(membership, &has_organisation(&removal.name)).await? {
+                        return Ok(());
+                    }
+                    removal.threshold.apply(membership);
+                    remove(membership, &removal.name)
+                }),
             Self::Rotate(rotate) => {
                 let key = passphrase::public_key(&rotate.new_key)?;
-                rotate.asking.request_change(global, output, |membership, _| {
-                    if find(membership, &rotate.name)?.key != key {
-                        require_unused_key(membership, &key)?;
-                    }
-                    find(membership, &rotate.name)?.key = key;
-                    Ok(())
-                })
+                rotate
+                    .asking
+                    .request_change(global, output, async |membership, context| {
+                        if context.is_elsewhere(membership, &has_organisation(&rotate.name)) {
+                            return Ok(());
+                        }
+                        if find(membership, &rotate.name)?.key != key {
+                            require_unused_key(membership, &key)?;
+                        }
+                        find(membership, &rotate.name)?.key = key;
+                        Ok(())
+                    })
             }
         }
     }
@@ -120,9 +132,9 @@ impl Add {
         let file = OrganisationFile::read(&self.file)?;
         self.asking
             .with_reuse(self.reuse)
-            .request_change(global, output, |membership, _| {
+            .request_change(global, output, async |membership, context| {
                 self.threshold.apply(membership);
-                admit(membership, &file).map_err(|failure| CliError {
+                admit(membership, &file, context).map_err(|failure| CliError {
                     message: format!("{}: {}", self.file.display(), failure.message),
                     ..failure
                 })
@@ -140,6 +152,10 @@ impl Add {
     }
 }
 
+fn has_organisation(name: &str) -> impl Fn(&Membership) -> bool {
+    move |membership| membership.organisations.iter().any(|listed| listed.name == name)
+}
+
 /// Returns the organisation called `name`, or an error that says how to list them.
 pub(crate) fn find<'m>(
     membership: &'m mut Membership,
@@ -155,7 +171,8 @@ pub(crate) fn find<'m>(
     })
 }
 
-fn admit(membership: &mut Membership, file: &OrganisationFile) -> Result<(), CliError> {
+/// A node runs one ledger, so the file's nodes join only the ledger of `--network`.
+fn admit(membership: &mut Membership, file: &OrganisationFile, context: &EditContext<'_>) -> Result<(), CliError> {
     let taken = |kind: &str, name: &str| {
         CliError::general(
             "invalid_change",
@@ -163,17 +180,29 @@ fn admit(membership: &mut Membership, file: &OrganisationFile) -> Result<(), Cli
         )
         .hint("names are unique across all organisations; ask for a file with another name")
     };
-    if membership.organisations.iter().any(|listed| listed.name == file.name) {
-        return Err(taken("an organisation", &file.name));
+    let organisation = membership::Organisation {
+        name: file.name.clone(),
+        key: file.key,
+    };
+    let is_new = !(context.is_shard() && membership.organisations.contains(&organisation));
+    if is_new {
+        if has_organisation(&file.name)(membership) {
+            return Err(taken("an organisation", &file.name));
+        }
+        require_unused_key(membership, &file.key)?;
     }
-    require_unused_key(membership, &file.key)?;
-    for member in &file.members {
+    let mut members = file.members.clone();
+    members.retain(|member| is_new || !membership.members.contains(member));
+    for member in &members {
         if membership.members.iter().any(|listed| listed.name == member.name) {
             return Err(taken("a member", &member.name));
         }
         require_unused_key(membership, &member.key)?;
     }
-    for (node, _) in &file.nodes {
+    for (node, _) in file.nodes.iter().filter(|_| context.is_given) {
+        if !is_new && context.any_shard(&|shard| shard.node_by_key(&node.key).is_some()) {
+            continue;
+        }
         if membership.nodes.iter().any(|listed| listed.name == node.name) {
             return Err(taken("a node", &node.name));
         }
@@ -181,11 +210,8 @@ fn admit(membership: &mut Membership, file: &OrganisationFile) -> Result<(), Cli
         // The leader refuses a voter that has not caught up, whatever role the file asks for.
         node::add_learner(membership, node, file.name.clone());
     }
-    membership.organisations.push(membership::Organisation {
-        name: file.name.clone(),
-        key: file.key,
-    });
-    membership.members.extend(file.members.iter().cloned());
+    membership.organisations.extend(is_new.then_some(organisation));
+    membership.members.extend(members);
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use quipu_ledger::membership::Parameters;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::commands::governance::reconfigure::{ChangeArgs, printable};
+use crate::commands::governance::reconfigure::{SharedChangeArgs, printable};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::read_duration;
@@ -41,7 +41,7 @@ pub(crate) struct Set {
     /// Its new value: a number for approvals, a time such as 30s, 10min or 2h for max_lifetime.
     value: String,
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
 }
 
 /// The names that the genesis file and the JSON output use.
@@ -67,7 +67,7 @@ impl ParameterCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),
-            Self::Set(set) => set.asking.request_change(global, output, |membership, _| {
+            Self::Set(set) => set.asking.request_change(global, output, async |membership, _| {
                 assign(&mut membership.parameters, set.name, &set.value)
             }),
         }

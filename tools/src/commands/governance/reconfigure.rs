@@ -11,8 +11,10 @@ mod diff;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod goal;
+mod inherit;
 mod names;
 mod node_levels;
+mod shared;
 pub(crate) mod summary;
 mod validation;
 mod warnings;
@@ -31,14 +33,16 @@ use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
 use quipu_ledger::codec;
 use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::actions::{ActionArgs, ActionPlan, Requested};
 use self::bundle::submit_bundle;
 pub(crate) use self::diff::{diff_memberships, printable, role_name, writers_text};
 pub(crate) use self::goal::{Goal, has_keys, require_policy_name};
+pub(crate) use self::inherit::Inheritance;
 pub(crate) use self::names::{ReuseArgs, check_names};
+pub(crate) use self::shared::{EditContext, SharedChangeArgs};
 pub(crate) use self::summary::{DescribeRequest, RequestSummary, request_file_header};
 pub(crate) use self::validation::{key_holder, refuse_system_namespace, require_unused_key};
 use self::validation::{normalise, validate};
@@ -116,11 +120,6 @@ impl ChangeArgs {
         }
     }
 
-    /// These options, with the user's consent to reuse names.
-    pub(crate) fn with_reuse(&self, reuse: ReuseArgs) -> Self {
-        Self { reuse, ..self.clone() }
-    }
-
     /// Applies `edit` to the active membership and submits the result as a change, or writes the request to the
     /// `--sign` file. `edit` may leave the lists unsorted.
     pub(crate) fn request_change(
@@ -129,52 +128,37 @@ impl ChangeArgs {
         output: Output,
         edit: impl FnOnce(&mut Membership, &Approvers) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
-        self.request_change_with(global, output, async |membership, approvers, _| {
-            edit(membership, approvers).map(|()| Vec::new())
-        })
-    }
-
-    /// Like [`Self::request_change`], with an `edit` that can read from the network and returns additional warnings.
-    pub(crate) fn request_change_with(
-        &self,
-        global: &GlobalArgs,
-        output: Output,
-        edit: impl AsyncFnOnce(&mut Membership, &Approvers, &Client) -> Result<Vec<String>, CliError>,
-    ) -> Result<(), CliError> {
-        self.request(global, output, None, edit)
-    }
-
-    /// Like [`Self::request_change_with`], preceded by the upgrade and the policy that `goal` needs.
-    pub(crate) fn request(
-        &self,
-        global: &GlobalArgs,
-        output: Output,
-        goal: Option<&Goal>,
-        edit: impl AsyncFnOnce(&mut Membership, &Approvers, &Client) -> Result<Vec<String>, CliError>,
-    ) -> Result<(), CliError> {
-        let approvers = Approvers(self.approving.keys(global)?);
-        let session = Session::open_or(global, &self.identity, approvers.0.first())?;
-        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        let (session, approvers) = self.open(global)?;
         session.run(async {
-            let before = await_stable_membership(&session.client, timeout).await?;
+            let before = await_stable_membership(&session.client, global.timeout.unwrap_or(SUBMIT_TIMEOUT)).await?;
             let mut after = before.membership.clone();
-            let warnings = edit(&mut after, &approvers, &session.client).await?;
-            self.request_edited(global, output, goal, &session, &approvers, (before, after, warnings))
-                .await
+            edit(&mut after, &approvers)?;
+            let report = self
+                .request_edited(output, None, &session, &approvers, (before, after))
+                .await?;
+            report.ok_or_else(|| unchanged_error("membership"))?.print(output)
         })
     }
 
-    /// The part of [`Self::request`] that follows the edit. It is not generic, so it is compiled once for all commands.
+    fn open(&self, global: &GlobalArgs) -> Result<(Session, Approvers), CliError> {
+        let approvers = Approvers(self.approving.keys(global)?);
+        Ok((
+            Session::open_or(global, &self.identity, approvers.0.first())?,
+            approvers,
+        ))
+    }
+
+    /// Requests the change from `before` to `after`, preceded by the upgrade and the policy that `goal` needs. Returns
+    /// `None` if there is nothing to request.
     async fn request_edited(
         &self,
-        global: &GlobalArgs,
         output: Output,
         goal: Option<&Goal>,
         session: &Session,
         approvers: &Approvers,
-        (before, mut after, warnings): (FetchedMembership, Membership, Vec<String>),
-    ) -> Result<(), CliError> {
-        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        (before, mut after): (FetchedMembership, Membership),
+    ) -> Result<Option<Report>, CliError> {
+        let timeout = session.timeout.unwrap_or(SUBMIT_TIMEOUT);
         normalise(&mut after);
         let expires_at = chain_time::expiry(chain_time::if_ahead(session, output).await, self.expires_in);
         let mut bundle = RequestBundle::default();
@@ -182,10 +166,6 @@ impl ChangeArgs {
             let governance = read_governance(&session.client, &before, timeout).await?;
             bundle = goal.requests(&governance, before.block.header().network, expires_at);
             goal::check(&session.client, &bundle, &governance, &before.membership, timeout).await?;
-            if bundle.parts().next().is_none() && after == before.membership && self.sign.is_none() {
-                let json = json!({"request": null, "height": null, "changes": [], "warnings": [], "already": true});
-                return output.data(&json, goal.reached_text(&governance));
-            }
         }
         if after != before.membership {
             validate(&before.membership, &after)?;
@@ -194,22 +174,32 @@ impl ChangeArgs {
             bundle.change = Some(unapproved_change(&before, after, expires_at)?);
         }
         if bundle.parts().next().is_none() {
-            let what = if goal.is_some() { "chain" } else { "membership" };
-            let text = format!("the {what} already has these settings; no request was sent");
-            return Err(CliError::general("unchanged", text));
+            return Ok(None);
+        }
+        if approvers.0.is_empty() && self.sign.is_none() {
+            return Err(CliError::general(
+                "not_an_administrator",
+                "none of its administrators' keys was given",
+            ));
         }
         for (organisation, key) in approvers.organisations(&before.membership)? {
             bundle.approve(organisation, key);
         }
-        let mut summary = RequestSummary::of(&bundle, &before.membership);
-        summary.warnings.extend(warnings);
+        let summary = RequestSummary::of(&bundle, &before.membership);
         if let Some(file) = &self.sign {
-            return write_request(file, before, bundle, &summary, output);
+            return write_request(file, before, bundle, summary).map(Some);
         }
-        let other = approvers.better_session(global, session, &before.membership, &bundle)?;
+        let other = approvers.better_session(session, &before.membership, &bundle)?;
         let height = submit(other.as_ref().unwrap_or(session), &before, &bundle, output, timeout).await?;
-        print_completed(output, &bundle, &summary, height)
+        Ok(Some(Report::completed(&bundle, summary, height)))
     }
+}
+
+fn unchanged_error(what: &str) -> CliError {
+    CliError::general(
+        "unchanged",
+        format!("the {what} already has these settings; no request was sent"),
+    )
 }
 
 fn unapproved_change(
@@ -233,9 +223,8 @@ fn write_request(
     file: &Path,
     before: FetchedMembership,
     bundle: RequestBundle,
-    summary: &RequestSummary,
-    output: Output,
-) -> Result<(), CliError> {
+    summary: RequestSummary,
+) -> Result<Report, CliError> {
     let request = RequestFile::new_bundle(before.block, bundle).ok_or_else(|| {
         CliError::general(
             "protocol",
@@ -244,7 +233,8 @@ fn write_request(
     })?;
     request.create_bundle(file, &request_file_header(&request))?;
     let text = format!("written to {}; nothing was sent", file.display());
-    summary.print(output, json!({"file": file}), &text)
+    let json = json!({"file": file});
+    Ok(Report { summary, json, text })
 }
 
 /// Sends the requests that were made for the membership `before`. Returns the height from which the last one is in
@@ -262,26 +252,51 @@ pub(crate) async fn submit(
     }
 }
 
-/// Prints completed requests, with the `height` that [`submit`] returned.
-pub(crate) fn print_completed(
-    output: Output,
-    bundle: &RequestBundle,
-    summary: &RequestSummary,
-    height: Option<Height>,
-) -> Result<(), CliError> {
-    let json = json!({
-        "request": bundle.id().to_string(),
-        "height": height.map(|height| height.to_string()),
-    });
-    let text = match height {
-        Some(height) => format!("in effect from block {height}"),
-        None if bundle.change.is_none() => "already in effect".to_owned(),
-        None => "accepted; its block is unknown because the nodes now reject the key that sent the change".to_owned(),
-    };
-    summary.print(output, json, &text)
+/// What became of the requests for one ledger.
+pub(crate) struct Report {
+    summary: RequestSummary,
+    json: Value,
+    text: String,
 }
 
-/// Secret keys of the approving administrators. Never empty.
+impl Report {
+    /// Requests that were sent, with the `height` that [`submit`] returned.
+    pub(crate) fn completed(bundle: &RequestBundle, summary: RequestSummary, height: Option<Height>) -> Self {
+        let json = json!({
+            "request": bundle.id().to_string(),
+            "height": height.map(|height| height.to_string()),
+        });
+        let text = match height {
+            Some(height) => format!("in effect from block {height}"),
+            None if bundle.change.is_none() => "already in effect".to_owned(),
+            None => {
+                "accepted; its block is unknown because the nodes now reject the key that sent the change".to_owned()
+            }
+        };
+        Self { summary, json, text }
+    }
+
+    /// A ledger that needed no request.
+    fn already(text: String) -> Self {
+        let json = json!({"request": null, "height": null, "already": true});
+        Self {
+            summary: RequestSummary::default(),
+            json,
+            text,
+        }
+    }
+
+    pub(crate) fn with_warnings(mut self, warnings: Vec<String>) -> Self {
+        self.summary.warnings.extend(warnings);
+        self
+    }
+
+    pub(crate) fn print(self, output: Output) -> Result<(), CliError> {
+        self.summary.print(output, self.json, &self.text)
+    }
+}
+
+/// Secret keys of the approving administrators.
 pub(crate) struct Approvers(pub(crate) Vec<SecretKey>);
 
 impl Approvers {
@@ -296,7 +311,6 @@ impl Approvers {
     /// policy, and only a key that the change keeps can read its outcome.
     fn better_session(
         &self,
-        global: &GlobalArgs,
         session: &Session,
         before: &Membership,
         bundle: &RequestBundle,
@@ -306,7 +320,7 @@ impl Approvers {
             _ => before.member(&key.public()).is_some(),
         };
         let other = self.0.iter().find(|key| !serves(&session.key) && serves(key));
-        other.map(|key| Session::with_key(global, key.clone())).transpose()
+        other.map(|key| session.reopen_with(key)).transpose()
     }
 
     /// Each key with the name of the organisation that it administers.

@@ -11,16 +11,17 @@ use quipu_ledger::recovery::SignedRecovery;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::commands::governance::reconfigure;
 use crate::commands::governance::reconfigure::{
-    ApprovalArgs, Approvers, DescribeRequest, RequestSummary, ReuseArgs, check_names, printable,
+    ApprovalArgs, Approvers, DescribeRequest, Report, RequestSummary, ReuseArgs, check_names, printable,
     refuse_system_namespace,
 };
+use crate::commands::governance::{agreement, reconfigure};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::time_text;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{SUBMIT_TIMEOUT, Session};
+use crate::rpc::shard_set::ShardSet;
+use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
 /// How long `show` and `sign` wait for a network, which they do not need.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -155,7 +156,15 @@ impl Send {
         let mut bundle = request.signed;
         let session = Session::open(global, &self.identity)?;
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        let height = session.run(async {
+        let report = session.run(async {
+            let (network, read_timeout) = (before.block.header().network, timeout.min(READ_TIMEOUT));
+            let mut session = session.clone();
+            if network != session.genesis.network_id()
+                && let Some(shards) = ShardSet::read(&session, &[], read_timeout).await?
+                && let Some(shard) = shards.find(network)
+            {
+                session = shard?.session.clone();
+            }
             if let Some(change) = &bundle.change {
                 let after = &change.request.membership;
                 refuse_system_namespace(&before.membership, after)?;
@@ -168,10 +177,20 @@ impl Send {
                 self.reuse.check(&unlisted)?;
                 bundle.reused_names.extend(unlisted);
             }
-            reconfigure::submit(&session, &before, &bundle, output, timeout).await
+            let mut warnings = Vec::new();
+            // The change may revoke the session's key, so the shards are read first.
+            if let Some(change) = &bundle.change
+                && let Ok(Some(mut shards)) = ShardSet::read(&session, &[], read_timeout).await
+            {
+                shards.given.current.membership.clone_from(&change.request.membership);
+                let differences = agreement::warnings(&shards).into_iter();
+                warnings.extend(differences.map(|text| format!("a request changes only one shard; {text}")));
+            }
+            let height = reconfigure::submit(&session, &before, &bundle, output, timeout).await?;
+            let summary = RequestSummary::of(&bundle, &before.membership);
+            Ok(Report::completed(&bundle, summary, height).with_warnings(warnings))
         })?;
-        let summary = RequestSummary::of(&bundle, &before.membership);
-        reconfigure::print_completed(output, &bundle, &summary, height)
+        report.print(output)
     }
 }
 

@@ -4,20 +4,20 @@ use clap::Args;
 use quipu_ledger::governance::Level;
 
 use crate::args::GlobalArgs;
-use crate::commands::governance::reconfigure::{ChangeArgs, Goal};
+use crate::commands::governance::reconfigure::{Goal, SharedChangeArgs};
 use crate::error::CliError;
 use crate::output::Output;
 
 #[derive(Args, Debug)]
 pub(crate) struct Upgrade {
     #[command(flatten)]
-    asking: ChangeArgs,
+    asking: SharedChangeArgs,
 }
 
 impl Upgrade {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let goal = Goal::Level(Level::HIGHEST);
         self.asking
-            .request(global, output, Some(&goal), async |_, _, _| Ok(Vec::new()))
+            .request(global, output, Some(&goal), async |_, _| Ok(Vec::new()))
     }
 }

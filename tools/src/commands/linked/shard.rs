@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quipu_client::linked::{Ledgers, ShardState, Shards};
+use quipu_client::linked::{Ledgers, Shards};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::limits::MAX_SHARDS;
 use quipu_ledger::operation::Namespace;
@@ -16,17 +16,20 @@ use serde_json::json;
 
 use super::link::{read_url, report};
 use super::shard_list;
+use super::shard_progress::RingProgress;
 use crate::args::GlobalArgs;
-use crate::commands::devnet::shards::{http_urls, shard_dir, shard_dirs};
+use crate::commands::devnet::shards::{http_urls, is_running, shard_dir, shard_dirs};
 use crate::commands::devnet::start_shard;
+use crate::commands::governance::agreement;
 use crate::commands::governance::linking::plan_ring;
-use crate::commands::governance::reconfigure::ActionArgs;
-use crate::error::CliError;
+use crate::commands::governance::reconfigure::{ActionArgs, Inheritance};
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::read_namespace;
 use crate::output::progress::Progress;
+use crate::rpc::shard_set::ShardSet;
 use crate::session::ledgers::{LedgerArgs, find_ledger};
-use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, genesis_of};
+use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, genesis_of};
 
 /// The subcommands of `shard`.
 #[derive(Debug, Subcommand)]
@@ -45,11 +48,12 @@ pub(crate) enum ShardCommand {
     ///
     /// Keys move only to the new shard, and writes go on: those to the few buckets that are moving wait. If it is
     /// interrupted, repeat the command. On a sharded development network, it also creates and starts the new ledger.
+    /// The new shard inherits the members, namespaces, parameters and protocol level of the others.
     Add(Add),
     /// Move a shard's buckets to the other shards.
     ///
     /// Writes go on meanwhile. If it is interrupted, repeat the command. The ledger keeps running, because it still has
-    /// the history of its keys.
+    /// the history of its keys. This also cancels an addition that is not complete, even if the new shard is lost.
     Remove(Remove),
     /// Move buckets until every shard has those that the approved ring gives it.
     ///
@@ -58,7 +62,7 @@ pub(crate) enum ShardCommand {
     Move(NamespaceArgs),
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct NamespaceArgs {
     /// The sharded namespace.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
@@ -68,7 +72,7 @@ pub(crate) struct NamespaceArgs {
 }
 
 /// Options of the subcommands that change the ring.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 struct RingArgs {
     /// A base URL of the HTTP API of the ledger with this name, for the Python and TypeScript clients. Can be repeated.
     #[arg(long = "url", value_name = "NAME=URL", value_parser = read_named_url)]
@@ -81,7 +85,8 @@ struct RingArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct Init {
-    /// The other ledgers: their genesis files, or directories of `network up`.
+    /// The other ledgers: their genesis files, or directories of `network up` (default for a sharded development
+    /// network: its running shards).
     #[arg(value_name = "DIR|FILE")]
     shards: Vec<PathBuf>,
     #[command(flatten)]
@@ -137,7 +142,7 @@ impl NamespaceArgs {
             )
             .hint("shard an empty namespace with `quipu shard init`, or start with `quipu network up --shards N`")
         })?;
-        shards.survey().await;
+        shards.refresh().await;
         Ok(shards)
     }
 }
@@ -172,51 +177,56 @@ impl RingArgs {
         Ok(!is_written)
     }
 
-    /// Has the shards approve `ring`, which differs from the last settled one by `changed`, and moves the buckets.
+    /// Has `members` approve `ring`, and moves the buckets.
     async fn change(
         &self,
-        shards: &Shards,
-        (ring, changed): (Ring, NetworkId),
+        (ledgers, members): (&Ledgers, &[NetworkId]),
+        ring: &Ring,
         given: &[PathBuf],
         global: &GlobalArgs,
         output: Output,
     ) -> Result<(), CliError> {
-        if ring != shards.ring() && !is_settled(shards).await? {
-            return Err(incomplete_change_error());
-        }
-        let mut members = ring.ledgers.clone();
-        members.extend(Some(changed).filter(|changed| !ring.ledgers.contains(changed)));
-        if !self
-            .approve((shards.ledgers(), &members), &ring, given, global, output)
-            .await?
-        {
+        if !self.approve((ledgers, members), ring, given, global, output).await? {
             output.note("once these requests have been sent, run `quipu shard move`");
             return Ok(());
         }
+        // A new shard may have inherited the revocation of the key with which it was opened.
+        let ledgers = if self.approval.revokes_sender() {
+            Ledgers::new(ledgers.first().clone())
+        } else {
+            ledgers.clone()
+        };
         move_buckets(
-            &Shards::new(shards.ledgers().clone(), shards.namespace().clone(), ring),
+            &Shards::new(ledgers.clone(), self.target.namespace.clone(), ring.clone()),
             output,
         )
-        .await
+        .await?;
+        self.note_differences(&ledgers, global, output).await;
+        Ok(())
+    }
+
+    /// Notes what the change has left different between the shards, and which namespaces it has not covered.
+    async fn note_differences(&self, ledgers: &Ledgers, global: &GlobalArgs, output: Output) {
+        let Ok(Some(shards)) = read_shard_set(ledgers, global).await else {
+            return;
+        };
+        let engines = agreement::engines(&shards).await;
+        for text in agreement::warnings(&shards).into_iter().chain(engines) {
+            output.note(format_args!("warning: {text}"));
+        }
+        let own = shards.rings.get(&self.target.namespace).map(|ring| &ring.ledgers);
+        for (namespace, _) in shards.rings.iter().filter(|(_, ring)| Some(&ring.ledgers) != own) {
+            output.note(format_args!(
+                "note: namespace '{namespace}' has other shards; change them with --namespace {namespace}"
+            ));
+        }
     }
 }
 
-fn incomplete_change_error() -> CliError {
-    CliError::refused(Detail::OutOfTurn, "the last change of the shards is not complete")
-        .hint("repeat the command that began it, or run `quipu shard move`")
-}
-
-/// Whether every shard has the newest ring, and exactly the buckets that it gives them.
-async fn is_settled(shards: &Shards) -> Result<bool, CliError> {
-    let (states, ring) = (shards.survey().await, shards.ring());
-    let mut is_settled = true;
-    for (network, state) in states.into_iter().filter(|(network, _)| ring.ledgers.contains(network)) {
-        let ShardState { part, .. } = state?;
-        is_settled &= part.is_some_and(|(own, record)| {
-            own == ring && record.outgoing.is_none() && record.serving == ring.buckets_of(network)
-        });
-    }
-    Ok(is_settled)
+async fn read_shard_set(ledgers: &Ledgers, global: &GlobalArgs) -> Result<Option<ShardSet>, CliError> {
+    let keys = Vec::from_iter(ledgers.known().into_iter().map(|ledger| ledger.key));
+    let first = ledgers.first();
+    ShardSet::read(&Session::of_ledger(first, global), &keys, first.timeout).await
 }
 
 async fn move_buckets(shards: &Shards, output: Output) -> Result<(), CliError> {
@@ -247,7 +257,7 @@ async fn move_buckets(shards: &Shards, output: Output) -> Result<(), CliError> {
         })?;
     drop(bar);
     let (buckets, keys) = (moved.buckets, moved.keys);
-    let (json, table) = shard_list::describe(shards).await?;
+    let (json, table, _) = shard_list::describe(shards).await?;
     let moved = json!({"buckets": buckets.to_string(), "keys": keys.to_string()});
     let json = crate::output::format::with_fields(json, [("moved", moved)]);
     output.done(
@@ -259,21 +269,31 @@ async fn move_buckets(shards: &Shards, output: Output) -> Result<(), CliError> {
 
 impl Init {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let given = self
-            .shards
+        let mut others = self.shards.clone();
+        if others.is_empty() {
+            others.extend(
+                global
+                    .network
+                    .iter()
+                    .flat_map(|root| shard_dirs(root))
+                    .filter(|dir| is_running(dir)),
+            );
+        }
+        let given = others
             .iter()
             .map(|path| global.for_ledger(path))
             .chain([global.clone()]);
         let networks = given.map(|ledger| Ok(genesis_of(&ledger)?.network_id()));
         let ring = Ring::new(networks.collect::<Result<_, CliError>>()?);
-        let opened = self.ring.target.ledgers.clone().with_ledgers(&self.shards);
+        let opened = self.ring.target.ledgers.clone().with_ledgers(&others);
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             if self
                 .ring
-                .approve((ledgers, &ring.ledgers), &ring, &self.shards, global, output)
+                .approve((ledgers, &ring.ledgers), &ring, &others, global, output)
                 .await?
             {
                 shard_list::print(&self.ring.target.open(ledgers).await?, output).await?;
+                self.ring.note_differences(ledgers, global, output).await;
             }
             Ok(())
         })
@@ -290,9 +310,23 @@ impl Add {
         let opened = self.ring.target.ledgers.clone().with_ledgers(&given);
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
-            let ring = Some(shards.ring()).filter(|ring| ring.ledgers.contains(&network));
-            let ring = ring.unwrap_or_else(|| shards.ring().with(network));
-            self.ring.change(&shards, (ring, network), &given, global, output).await
+            let (progress, mut args) = (RingProgress::read(&shards).await?, self.ring.clone());
+            let mut ring = progress.ring.clone();
+            if !ring.ledgers.contains(&network) {
+                progress.require_settled()?;
+                ring = ring.with(network);
+            }
+            if !progress.has_admitted(network)
+                && let Some(others) = read_shard_set(ledgers, global).await?
+            {
+                let inheritance = Inheritance::plan(&others, &ledgers.get(network).await?, shards.namespace()).await?;
+                let founder = given.first().filter(|_| self.shard.is_none());
+                args.approval = args
+                    .approval
+                    .inheriting(inheritance, founder.map(|dir| dir.join(ADMINISTRATOR_KEY_FILE)));
+            }
+            args.change((ledgers, &ring.ledgers), &ring, &given, global, output)
+                .await
         })
     }
 
@@ -307,20 +341,20 @@ impl Add {
         let network = genesis_of(&global.for_ledger(last))?.network_id();
         let is_added = self.ring.target.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
-            let (states, ring) = (shards.survey().await, shards.ring());
-            let is_leaving =
-                |state: &ShardState| ring.former.contains(&state.ledger.network()) && state.holds_buckets();
-            if states.iter().any(|(_, state)| state.as_ref().is_ok_and(is_leaving)) {
-                return Err(incomplete_change_error());
+            let progress = RingProgress::read(&shards).await?;
+            if progress.is_adding(network) {
+                return Ok(false);
             }
-            Ok(ring.former.contains(&network) || ring.ledgers.contains(&network) && is_settled(&shards).await?)
+            progress.require_settled()?;
+            Ok(progress.ring.all_ledgers().any(|listed| listed == network))
         })?;
         let dir = if is_added {
             shard_dir(&root, dirs.len().saturating_add(1))
         } else {
             last.clone()
         };
-        start_shard(&root, &dir, global, output)?;
+        let model = dirs.iter().find(|dir| is_running(dir)).unwrap_or(last);
+        start_shard(&root, &dir, model, global, output)?;
         Ok(dir)
     }
 }
@@ -329,25 +363,42 @@ impl Remove {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         self.ring.target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let shards = self.ring.target.open(ledgers).await?;
-            let (ledger, ring) = (find_ledger(ledgers, &self.name).await?, shards.ring());
-            let network = ledger.network();
-            if network == ledgers.first().network() && ring.ledgers.len() > 1 {
+            let (ledger, progress) = (
+                find_ledger(ledgers, &self.name).await?,
+                RingProgress::read(&shards).await?,
+            );
+            let (network, name, mut ring) = (ledger.network(), &ledger.name, progress.ring.clone());
+            let refusal =
+                |problem| CliError::usage(format!("'{name}' {problem}")).hint("`quipu shard list` shows the shards");
+            if ring.ledgers == [network] {
+                return Err(refusal("is the only shard"));
+            } else if ring.ledgers.contains(&network) {
+                progress.require_removable(network)?;
+                ring = ring.without(network);
+            } else if !ring.former.contains(&network) {
+                return Err(refusal("is not a shard of this namespace"));
+            }
+            if network == ledgers.first().network() {
                 output.note("this shard is the --network; commands need another shard for that once it is stopped");
             }
-            let problem = match ring.ledgers.as_slice() {
-                [only] if *only == network => "is the only shard",
-                current if current.contains(&network) => {
-                    return self
-                        .ring
-                        .change(&shards, (ring.without(network), network), &[], global, output)
-                        .await;
+            let mut members = ring.ledgers.clone();
+            if !progress.is_down(network) && shards.ledger(network).await.is_ok() {
+                members.push(network);
+            } else if let stranded @ 1.. = progress.unserved_without(network) {
+                if !self
+                    .ring
+                    .approve((ledgers, &members), &ring, &[], global, output)
+                    .await?
+                {
+                    return Ok(());
                 }
-                _ if ring.former.contains(&network) => {
-                    return self.ring.change(&shards, (ring, network), &[], global, output).await;
-                }
-                _ => "is not a shard of this namespace",
-            };
-            Err(CliError::usage(format!("'{}' {problem}", ledger.name)).hint("`quipu shard list` shows the shards"))
+                let text = format!(
+                    "'{name}' has left the ring but does not respond; {stranded} buckets are on it or were moving to it"
+                );
+                return Err(CliError::new(ExitKind::Unavailable, "unreachable", text)
+                    .hint("all other keys are available; start or restore that shard, and repeat the command"));
+            }
+            self.ring.change((ledgers, &members), &ring, &[], global, output).await
         })
     }
 }

@@ -7,19 +7,28 @@ use serde_json::{Value, json};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
+use crate::rpc::shards::with_missing;
 
+/// Prints the shards that respond, and then fails if another does not.
 pub(super) async fn print(shards: &Shards, output: Output) -> Result<(), CliError> {
-    let (json, text) = describe(shards).await?;
-    output.data(&json, text)
+    let (json, text, failure) = describe(shards).await?;
+    output.data(&json, text)?;
+    failure.map_or(Ok(()), Err)
 }
 
-/// The JSON and the text for the ledgers of the ring, and for former ones that still have buckets.
-pub(super) async fn describe(shards: &Shards) -> Result<(Value, String), CliError> {
+/// The JSON and the text for the ledgers of the ring, and for former ones that still have buckets. Also
+/// returns the error of a shard that does not respond.
+pub(super) async fn describe(shards: &Shards) -> Result<(Value, String, Option<CliError>), CliError> {
     let (surveyed, ring) = (shards.survey().await, shards.ring());
-    let mut states = Vec::new();
+    let (mut states, mut missing, mut failure) = (Vec::new(), Vec::new(), None);
     for (network, state) in surveyed {
-        if ring.ledgers.contains(&network) || state.as_ref().is_ok_and(ShardState::holds_buckets) {
-            states.push(state?);
+        match state {
+            Ok(state) if ring.ledgers.contains(&network) || state.holds_buckets() => states.push(state),
+            Err(error) if ring.ledgers.contains(&network) => {
+                missing.push(shards.ledgers().name(network));
+                failure = Some(error.into());
+            }
+            _ => {}
         }
     }
     // Shorter names first, so that shard10 follows shard9.
@@ -53,5 +62,8 @@ pub(super) async fn describe(shards: &Shards) -> Result<(Value, String), CliErro
         rows.add_row([ledger.name, buckets, keys, frozen, leaving, network]);
     }
     let json = json!({"namespace": shards.namespace().as_str(), "epoch": ring.epoch.to_string(), "shards": listed});
-    Ok((json, rows.trim_fmt()))
+    for name in &missing {
+        rows.add_row([name, "?", "?", "?", "?", "(does not respond)"]);
+    }
+    Ok((with_missing(json, &missing), rows.trim_fmt(), failure))
 }

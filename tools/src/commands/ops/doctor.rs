@@ -7,6 +7,7 @@ mod disk;
 mod host;
 mod links;
 mod peers;
+mod shards;
 
 use std::path::{Path, PathBuf};
 
@@ -14,16 +15,20 @@ use clap::Args;
 use quipu_node::start;
 use serde_json::{Value, json};
 
-use crate::args::path_parser;
+use crate::args::{IdentityArgs, path_parser};
 use crate::error::{CliError, UPGRADE_HINT};
 use crate::output::Output;
+use crate::session::ledgers::shard_dirs;
 
 /// Check a node's configuration, disk, limits, clock, peers and links, and suggest fixes.
 #[derive(Args, Debug)]
 pub(crate) struct Doctor {
-    /// The node's directory; the node may be running or stopped.
+    /// The node's directory; the node may be running or stopped. With the directory of a sharded development network,
+    /// only compares its shards.
     #[arg(value_name = "DIR", value_parser = path_parser())]
     dir: PathBuf,
+    #[command(flatten)]
+    identity: IdentityArgs,
     /// Passphrase of the node's key, if the key is encrypted.
     #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
     passphrase: Option<String>,
@@ -124,6 +129,9 @@ impl Doctor {
             let text = format!("{}: there is no such directory", self.dir.display());
             return Err(CliError::usage(text).hint("pass the directory created by `quipu-node init`"));
         }
+        if !shard_dirs(&self.dir).is_empty() {
+            return shards::check_development_network(&self.dir, &self.identity);
+        }
         let prepared = start::prepare(&self.dir, self.passphrase.as_deref());
         let mut diagnoses = vec![match &prepared {
             Ok(prepared) => {
@@ -144,7 +152,12 @@ impl Doctor {
         diagnoses.extend(host::run_checks(config, &self.dir.join(start::LOCK_FILE)));
         if let Ok(prepared) = &prepared {
             diagnoses.extend(disk::run_checks(prepared, running));
-            diagnoses.extend(peers::run_checks(prepared, self.passphrase.as_deref(), running)?);
+            diagnoses.extend(peers::run_checks(
+                prepared,
+                self.passphrase.as_deref(),
+                running,
+                &self.identity,
+            )?);
         }
         Ok(diagnoses)
     }

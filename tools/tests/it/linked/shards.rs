@@ -23,7 +23,7 @@ fn default() -> Namespace {
     Namespace::new("default").unwrap()
 }
 
-async fn connect(network: &Network) -> Shards {
+pub(super) async fn connect(network: &Network) -> Shards {
     let genesis = quipu_genesis::ceremony::read_complete(&network.path("genesis.toml")).unwrap();
     let key = key_file::read(&network.path("client.key"), None).unwrap();
     let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();

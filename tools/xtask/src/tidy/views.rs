@@ -10,7 +10,7 @@ const UNTYPED: &str = "
     audit/export/tables audit/import audit/proof audit/proof/balance audit/receipt audit/receipt/get
     audit/receipt/verify audit/verify audit/verify/compare audit/verify/intents bench/report bench/resources
     bench/stats data/asset/import data/asset/list data/asset/plan data/asset/repeat data/get data/history
-    data/history/sharded data/owner data/scan data/tx/import/survey data/tx/pipeline data/tx/send data/tx/send/routing
+    data/owner data/scan data/tx/import/survey data/tx/pipeline data/tx/send data/tx/send/routing
     data/tx/show data/tx/wait devnet/peers devnet/status governance/genesis governance/genesis/new
     governance/genesis/organisation governance/genesis/show governance/key governance/member governance/namespace
     governance/node governance/organisation governance/parameter governance/reconfigure governance/reconfigure/actions

@@ -6,13 +6,11 @@ use quipu_client::protocol::VersionEntry;
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::operation::Version;
 use quipu_ledger::shard::{Bucket, stored_key};
-use serde_json::{Value, json};
 
 use super::{History, Page, Row};
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::format::with_fields;
 use crate::rpc::origin::TransactionOrigin;
 use crate::rpc::origin::fetch::OriginFetcher;
 use crate::session::Session;
@@ -38,11 +36,10 @@ impl History {
             match versions {
                 Ok(versions) if versions.is_empty() => {}
                 Ok(versions) => parts.push((shards.ledgers().get(network).await?, versions)),
-                Err(error) if shards.ring().ledgers.contains(&network) => return Err(error.into()),
-                // A removed shard may have been shut down.
+                Err(error) if network == shards.route(Bucket::of(key)) => return Err(error.into()),
                 Err(error) => {
                     output.note(format_args!(
-                        "warning: the versions on a removed shard are missing: {error}"
+                        "warning: if the key was once on a shard that does not respond, those versions are missing: {error}"
                     ));
                     missing.push(shards.ledgers().name(network));
                 }
@@ -122,14 +119,6 @@ fn page_of(versions: &[Version], after: Option<Version>, limit: usize) -> Option
     let last = versions.iter().skip(start).take(limit).next_back().copied();
     let end = last.and_then(end_of).unwrap_or(start);
     Some((start, end.saturating_sub(start), last.filter(|_| end < versions.len())))
-}
-
-/// Adds the names of the removed shards that did not respond to the JSON output.
-pub(super) fn with_missing(object: Value, missing: &[String]) -> Value {
-    if missing.is_empty() {
-        return object;
-    }
-    with_fields(object, [("missing_shards", json!(missing))])
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Scans of a sharded namespace. The keys of a prefix with a `{tag}` are on one shard, and are read at one height. Any
 //! other scan merges the pages of all shards, which have no common height.
 
-use quipu_client::linked::Shards;
+use quipu_client::linked::{LinkedError, Shards};
 use quipu_client::protocol::Entry;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::shard::{Bucket, plain_key};
@@ -58,8 +58,12 @@ impl Scan {
         (bucket, range): (Bucket, &KeyRange),
         after: Option<Vec<u8>>,
     ) -> Result<ScanPage, CliError> {
-        let (_, ledger, height) =
-            read_on_shard(shards, &range.prefix, self.at, self.reading.consistency.into()).await?;
+        let consistency = self.reading.consistency.into();
+        let (entry, ledger, height) = read_on_shard(shards, &range.prefix, self.at, consistency).await?;
+        // A key can be read from a frozen bucket, but not at a given height. Other keys may have left that bucket.
+        if entry.is_some() && shards.get(&range.prefix, Some(height), consistency).await.is_err() {
+            return Err(LinkedError::NotServed.into());
+        }
         let in_bucket = |key: &[u8]| [&bucket.prefix(), key].concat();
         let mut stored = range.clone();
         (stored.prefix, stored.end) = (in_bucket(&range.prefix), range.end.as_deref().map(in_bucket));

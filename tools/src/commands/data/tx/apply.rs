@@ -60,6 +60,17 @@ pub(crate) fn read_steps(path: &std::path::Path, namespace: &Namespace) -> Resul
     })
 }
 
+/// The namespaces that a file of operations uses. `None` if it is invalid, has other steps than plain operations, or
+/// could not be read a second time.
+pub(crate) fn namespaces_in(path: &std::path::Path, default: &Namespace) -> Option<Vec<Namespace>> {
+    let steps = path.is_file().then(|| read_steps(path, default))?.ok()?;
+    let namespace = |(_, step)| match step {
+        Step::Operation(operation) => Some(operation.namespace().clone()),
+        _ => None,
+    };
+    steps.into_iter().map(namespace).collect()
+}
+
 impl Apply {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let steps = read_steps(&self.file, &self.namespace)?;

@@ -56,14 +56,15 @@ impl MembersFile {
 
     /// Adds the members, with `organisation` and `roles` as defaults. Returns warnings.
     pub(super) fn add_to(
-        mut self,
+        &self,
         membership: &mut Membership,
         organisation: &str,
         roles: &[String],
     ) -> Result<Vec<String>, CliError> {
         // The lines of the members added so far, by key.
         let mut lines: BTreeMap<PublicKey, u64> = BTreeMap::new();
-        for (line, mut member) in self.rows {
+        let mut findings = self.findings.clone();
+        for (line, mut member) in self.rows.iter().cloned() {
             if member.organisation.is_empty() {
                 organisation.clone_into(&mut member.organisation);
             }
@@ -72,7 +73,7 @@ impl MembersFile {
             }
             if membership.members.contains(&member) {
                 let text = "repeats an earlier row or an existing member; skipped";
-                self.findings.warn_at(line, text);
+                findings.warn_at(line, text);
                 continue;
             }
             if let Some(text) = conflict(membership, &lines, &member) {
@@ -81,7 +82,7 @@ impl MembersFile {
             lines.insert(member.key, line);
             membership.members.push(member);
         }
-        Ok([self.findings.notes(), &self.findings.warnings()].concat())
+        Ok([findings.notes(), &findings.warnings()].concat())
     }
 }
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::bundle::submit_bundle;
 use super::summary::RequestSummary;
-use super::{Goal, await_stable_membership, request_file_header};
+use super::{Goal, Inheritance, await_stable_membership, request_file_header, unapproved_change};
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
@@ -41,6 +41,9 @@ pub(crate) struct ActionArgs {
     /// Time after which the requests expire, such as 30min or 1h.
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = read_duration)]
     expires_in: Duration,
+    /// What a new shard takes over from the others, along with its part of the plan.
+    #[arg(skip)]
+    inheritance: Option<Box<Inheritance>>,
 }
 
 /// What became of a plan.
@@ -66,7 +69,17 @@ impl ActionArgs {
             administrators: Vec::new(),
             sign: None,
             expires_in: Duration::from_secs(3_600),
+            inheritance: None,
         }
+    }
+
+    /// These options for a plan that adds a shard. `founder` is the key file of its administrator, if that is known.
+    pub(crate) fn inheriting(mut self, inheritance: Inheritance, founder: Option<PathBuf>) -> Self {
+        self.inheritance = Some(Box::new(inheritance));
+        if !self.administrators.is_empty() {
+            self.administrators.extend(founder);
+        }
+        self
     }
 
     /// Whether the requests are only written to files.
@@ -78,13 +91,16 @@ impl ActionArgs {
     /// `dirs` are those of the development networks involved.
     pub(crate) async fn request(
         &self,
-        plan: ActionPlan,
+        mut plan: ActionPlan,
         dirs: &[PathBuf],
         global: &GlobalArgs,
         output: Output,
     ) -> Result<Requested, CliError> {
         let (keys, mut prepared) = (self.keys(dirs)?, Vec::new());
-        for (ledger, actions) in plan.into_iter().filter(|(_, actions)| !actions.is_empty()) {
+        // A new shard has the others' members before their rings let buckets move to it.
+        plan.sort_by_key(|(ledger, _)| self.inheritance_of(ledger).is_none());
+        plan.retain(|(ledger, actions)| !actions.is_empty() || self.inheritance_of(ledger).is_some());
+        for (ledger, actions) in plan {
             prepared.extend(self.prepare(ledger, actions, &keys, global, output).await?);
         }
         let (mut requested, is_single) = (Requested::default(), prepared.len() == 1);
@@ -124,6 +140,15 @@ impl ActionArgs {
         Ok(requested)
     }
 
+    /// Whether a new shard loses the member that sends its requests.
+    pub(crate) fn revokes_sender(&self) -> bool {
+        self.inheritance.as_ref().is_some_and(|it| it.revokes_sender)
+    }
+
+    fn inheritance_of(&self, ledger: &Ledger) -> Option<&Inheritance> {
+        self.inheritance.as_deref().filter(|it| it.network == ledger.network())
+    }
+
     fn keys(&self, dirs: &[PathBuf]) -> Result<Vec<SecretKey>, CliError> {
         let defaults = dirs.iter().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
         let defaults = defaults.filter(|file| self.administrators.is_empty() && file.is_file());
@@ -155,13 +180,16 @@ impl ActionArgs {
                 CliError::usage(text).hint("pass their key files with --administrator, or write requests with --sign")
             );
         }
+        let inheritance = self.inheritance_of(&ledger);
+        let actions = [inheritance.map(|it| it.policies.clone()).unwrap_or_default(), actions].concat();
         let level = actions
             .iter()
             .map(GovernanceAction::level)
+            .chain(inheritance.map(|it| it.level))
             .max()
             .unwrap_or(governance.level);
         let mut first = Some(Goal::Level(level).requests(&governance, network, expires_at));
-        let prepare = |(action, sequence)| {
+        let bundle = |(action, sequence)| {
             let mut bundle = first.take().unwrap_or_default();
             let request = GovernanceRequest {
                 network,
@@ -171,17 +199,23 @@ impl ActionArgs {
             };
             let approvals = Vec::new();
             bundle.policy = Some(Approved { request, approvals });
+            bundle
+        };
+        let mut bundles = Vec::from_iter(actions.into_iter().zip(governance.next_sequence..).map(bundle));
+        // This comes last, because it can replace the administrators who approve the other requests.
+        if let Some(membership) = inheritance.and_then(|it| it.membership.clone()) {
+            let mut bundle = RequestBundle::default();
+            bundle.change = Some(unapproved_change(&before, membership, expires_at)?);
+            bundles.push(bundle);
+        }
+        let approve = |mut bundle: RequestBundle| {
             approvers
                 .iter()
                 .for_each(|(organisation, key)| bundle.approve(organisation, key));
             let (ledger, before) = (ledger.clone(), before.clone());
             Prepared { ledger, before, bundle }
         };
-        Ok(actions
-            .into_iter()
-            .zip(governance.next_sequence..)
-            .map(prepare)
-            .collect())
+        Ok(bundles.into_iter().map(approve).collect())
     }
 }
 

@@ -52,6 +52,7 @@ pub(crate) trait DescribeRequest {
 }
 
 /// What every command prints about a request.
+#[derive(Default)]
 pub(crate) struct RequestSummary {
     pub(super) changes: Vec<String>,
     pub(super) warnings: Vec<String>,
@@ -77,7 +78,7 @@ impl RequestSummary {
         let fields = [("changes", json!(self.changes)), ("warnings", json!(self.warnings))];
         output.data(
             &with_fields(json, fields),
-            format!("{}\n{text}", self.changes.join("\n")),
+            [self.changes.as_slice(), &[text.to_owned()]].concat().join("\n"),
         )?;
         for warning in &self.warnings {
             output.note(format_args!("warning: {warning}"));

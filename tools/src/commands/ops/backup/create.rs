@@ -19,6 +19,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::rpc::membership::FetchedMembership;
+use crate::rpc::shards::note_one_shard;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, Session, unexpected_response};
 
 /// Timeout of each membership or status request while a node is being chosen.
@@ -52,7 +53,9 @@ impl Create {
             };
             let backup = backup.await;
             client.close().await;
-            print_backup(&backup?, output)
+            let backup = backup?;
+            note_one_shard(&session, global, output, "this backup").await;
+            print_backup(&backup, output)
         })
     }
 }

@@ -13,7 +13,8 @@ use quipu_node::clock;
 use quipu_node::config::KEY_FILE;
 use quipu_node::start::PreparedNode;
 
-use super::{Diagnosis, links};
+use super::{Diagnosis, links, shards};
+use crate::args::IdentityArgs;
 use crate::error::CliError;
 use crate::output::format::time_text;
 use crate::output::tolerance::Tolerance;
@@ -40,6 +41,7 @@ pub(super) fn run_checks(
     prepared: &PreparedNode,
     passphrase: Option<&str>,
     running: bool,
+    identity: &IdentityArgs,
 ) -> Result<Vec<Diagnosis>, CliError> {
     let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
     let (contacts, settings) = (&prepared.config.contacts, ClientSettings::default);
@@ -98,6 +100,13 @@ pub(super) fn run_checks(
         Some(advice) => Diagnosis::warning("trust", tolerance.to_string(), advice),
         None => Diagnosis::passed("trust", tolerance.to_string()),
     });
+    if own.iter().chain(&others).any(|probe| probe.result.is_ok()) {
+        diagnoses.extend(shards::check_node(
+            &prepared.dir,
+            (&prepared.genesis, key, contacts),
+            identity,
+        )?);
+    }
     Ok(diagnoses)
 }
 

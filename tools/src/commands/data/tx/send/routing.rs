@@ -89,6 +89,7 @@ impl SendArgs {
         output: Output,
         claimed: Claimed,
     ) -> Result<Sent, CliError> {
+        shards.refresh().await;
         let mut backoff = Backoff::new(shards.ledgers().first().timeout);
         loop {
             let groups = shards.split(&claimed.operations)?;
@@ -96,7 +97,7 @@ impl SendArgs {
                 let spanning = self.apply_on_shards(shards, global, &claimed.operations).await?;
                 return Ok(Sent::Spanning(spanning));
             };
-            let ledger = shards.ledgers().get(*network).await?;
+            let ledger = shards.ledger(*network).await?;
             let session = Session::of_ledger(&ledger, global);
             let executed = self.execute(&session, global, output, stored, None).await;
             let mut executed = executed.map_err(|failure| CliError {

@@ -1,0 +1,175 @@
+//! Finds what differs between the shards of a network.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quipu_genesis::text::write_lifetime;
+use quipu_ledger::policy::Policy;
+
+use super::reconfigure::{printable, writers_text};
+use crate::rpc::shard_set::{Shard, ShardSet};
+
+/// The most differences of one kind that are listed.
+const MAX_LISTED: usize = 20;
+/// How long to wait for a node to name its engine.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The settings of one shard: the name of each, and its value.
+type Settings = BTreeMap<String, String>;
+
+/// Differences in the settings that decide whether a write to a sharded namespace is accepted.
+pub(crate) fn access(shards: &ShardSet) -> Vec<String> {
+    let mut lines = compare(shards.responding(), |shard| {
+        let membership = &shard.current.membership;
+        let members = membership.members.iter().map(|member| {
+            let value = format!("key {} with roles [{}]", member.key, member.roles.join(","));
+            (format!("member {}", member.name), value)
+        });
+        let lifetime = (
+            "max_lifetime".to_owned(),
+            write_lifetime(membership.parameters.max_lifetime_ms),
+        );
+        let level = ("protocol level".to_owned(), shard.governance.level.to_string());
+        members.chain([lifetime, level]).collect()
+    });
+    for name in shards.rings.keys() {
+        let holders = shards.responding().filter(|shard| shard.parts.contains_key(name));
+        lines.extend(compare(holders, |shard| {
+            namespace_setting(shard, name).into_iter().collect()
+        }));
+    }
+    lines
+}
+
+/// Differences that operators may intend: in the administrators, and in namespaces that are not sharded.
+pub(crate) fn administration(shards: &ShardSet) -> Vec<String> {
+    compare(shards.responding(), |shard| {
+        let membership = &shard.current.membership;
+        let organisations = membership.organisations.iter();
+        let organisations = organisations.map(|it| (format!("organisation {}", it.name), format!("key {}", it.key)));
+        let unsharded = membership
+            .namespaces
+            .iter()
+            .filter(|it| !shards.rings.contains_key(&it.name));
+        let unsharded = unsharded.filter_map(|it| namespace_setting(shard, &it.name));
+        let approvals = ("approvals".to_owned(), membership.parameters.approvals.to_string());
+        organisations.chain(unsharded).chain([approvals]).collect()
+    })
+}
+
+fn namespace_setting(shard: &Shard, name: &quipu_ledger::operation::Namespace) -> Option<(String, String)> {
+    let writers = writers_text(&shard.current.membership.rights(name)?.writers);
+    let policy = shard.governance.policy(name).map_or("none", Policy::name);
+    Some((
+        format!("namespace {name}"),
+        format!("writers {writers} and policy {policy}"),
+    ))
+}
+
+/// Differences in the engines of the nodes that respond.
+pub(crate) async fn engines(shards: &ShardSet) -> Vec<String> {
+    let read = async |shard: &Shard| {
+        let nodes = shard.current.membership.nodes.iter();
+        let tables = join_all(nodes.map(|node| shard.session.client.node_links(node.slot, ENGINE_TIMEOUT))).await;
+        let nodes = tables
+            .iter()
+            .flatten()
+            .flat_map(quipu_client::protocol::LinkTable::nodes);
+        let engines = BTreeSet::from_iter(nodes.map(|node| node.engine.name()));
+        (shard.network(), Vec::from_iter(engines).join(" and "))
+    };
+    let mut engines = BTreeMap::from_iter(join_all(shards.responding().map(read)).await);
+    engines.retain(|_, names| !names.is_empty());
+    compare(
+        shards
+            .responding()
+            .filter(|shard| engines.contains_key(&shard.network())),
+        |shard| {
+            Settings::from_iter(
+                engines
+                    .get(&shard.network())
+                    .map(|names| ("engine".to_owned(), names.clone())),
+            )
+        },
+    )
+}
+
+/// Differences in the rings that the current shards have approved.
+pub(crate) fn rings(shards: &ShardSet) -> Vec<String> {
+    let differences = shards.rings.iter().flat_map(|(name, ring)| {
+        let current = shards
+            .responding()
+            .filter(|shard| ring.ledgers.contains(&shard.network()));
+        compare(current, |shard| {
+            let epoch = shard.parts.get(name).map(|(own, _)| format!("epoch {}", own.epoch));
+            Settings::from_iter(epoch.map(|epoch| (format!("ring of {name}"), epoch)))
+        })
+    });
+    differences.collect()
+}
+
+/// Buckets that two shards serve, or that none has. The shards are read at different times, so a move that is running
+/// can look like either.
+pub(crate) fn buckets(shards: &ShardSet) -> Vec<String> {
+    let mut lines = Vec::new();
+    for name in shards.rings.keys() {
+        let mut served = shards
+            .responding()
+            .filter_map(|shard| Some((&shard.name, &shard.parts.get(name)?.1.serving)));
+        while let Some((one, ours)) = served.next() {
+            for (other, theirs) in served.clone() {
+                if let both @ 1.. = ours.iter().filter(|bucket| theirs.contains(*bucket)).count() {
+                    lines.push(format!("{both} buckets of {name} are served by both {one} and {other}"));
+                }
+            }
+        }
+        if let (unheld @ 1.., true) = (shards.unheld_buckets(name), shards.missing.is_empty()) {
+            lines.push(format!("{unheld} buckets of {name} are on no shard"));
+        }
+    }
+    lines
+}
+
+/// The shards that could not be compared.
+pub(crate) fn missing(shards: &ShardSet) -> Vec<String> {
+    let missing = shards.missing.iter();
+    missing
+        .map(|shard| format!("shard {} was not compared: {}", shard.name, shard.error.message))
+        .collect()
+}
+
+/// What a command that has shown or changed the membership of one shard says about the others.
+pub(crate) fn warnings(shards: &ShardSet) -> Vec<String> {
+    let differences = access(shards).into_iter().chain(administration(shards));
+    differences
+        .map(|line| format!("the shards differ in {line}"))
+        .chain(missing(shards))
+        .collect()
+}
+
+/// One line for each setting that does not have the same value on all shards.
+fn compare<'s>(shards: impl Iterator<Item = &'s Shard>, settings: impl Fn(&'s Shard) -> Settings) -> Vec<String> {
+    let shards = Vec::from_iter(shards.map(|shard| (shard.name.as_str(), settings(shard))));
+    let mut lines = Vec::new();
+    for setting in BTreeSet::from_iter(shards.iter().flat_map(|(_, settings)| settings.keys())) {
+        let mut values: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (name, settings) in &shards {
+            values
+                .entry(settings.get(setting).map_or("absent", String::as_str))
+                .or_default()
+                .push(name);
+        }
+        if values.len() > 1 {
+            let values = values
+                .iter()
+                .map(|(value, names)| format!("{value} on {}", names.join(", ")));
+            lines.push(printable(&format!("{setting}: {}", Vec::from_iter(values).join("; "))));
+        }
+    }
+    if let more @ 1.. = lines.len().saturating_sub(MAX_LISTED) {
+        lines.truncate(MAX_LISTED);
+        lines.push(format!("{more} more settings"));
+    }
+    lines
+}

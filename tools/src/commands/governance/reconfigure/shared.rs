@@ -1,0 +1,277 @@
+//! Changes to what all shards of a network share: members, organisations, namespaces, parameters and the level.
+//!
+//! Each shard has its own chain, so such a change is one request for each shard, and is not atomic. It goes to every
+//! shard that responds, because a revocation must not wait for one that is down. A shard that already has the change is
+//! skipped, so the same command resumes it.
+
+use std::time::Duration;
+
+use clap::Args;
+use futures_util::FutureExt as _;
+use futures_util::future::LocalBoxFuture;
+use quipu_client::Client;
+use quipu_ledger::membership::Membership;
+use serde_json::Value;
+
+use super::{Approvers, ChangeArgs, Goal, Report, ReuseArgs, await_stable_membership, unchanged_error};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::format::with_fields;
+use crate::rpc::levels::read_governance;
+use crate::rpc::shard_set::{Shard, ShardSet};
+use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
+
+/// Options for a change that applies to every shard, if the network has shards.
+#[derive(Args, Clone, Debug)]
+pub(crate) struct SharedChangeArgs {
+    #[command(flatten)]
+    change: ChangeArgs,
+    /// On a sharded network, change only the shard of --network. By default every shard is changed, and --sign FILE
+    /// also writes FILE.SHARD for each other shard.
+    #[arg(long)]
+    this_shard: bool,
+}
+
+/// The ledger whose membership is being edited.
+pub(crate) struct EditContext<'a> {
+    pub(crate) approvers: &'a Approvers,
+    pub(crate) client: &'a Client,
+    /// Whether it is the ledger of `--network`.
+    pub(crate) is_given: bool,
+    shards: Option<&'a ShardSet>,
+    timeout: Duration,
+}
+
+/// Edits a membership, and returns warnings. It is a trait object, so that the flow is compiled once for all commands.
+trait Edit {
+    fn apply<'a>(
+        &'a self,
+        membership: &'a mut Membership,
+        context: &'a EditContext<'a>,
+    ) -> LocalBoxFuture<'a, Result<Vec<String>, CliError>>;
+}
+
+impl<F: AsyncFn(&mut Membership, &EditContext<'_>) -> Result<Vec<String>, CliError>> Edit for F {
+    fn apply<'a>(
+        &'a self,
+        membership: &'a mut Membership,
+        context: &'a EditContext<'a>,
+    ) -> LocalBoxFuture<'a, Result<Vec<String>, CliError>> {
+        self(membership, context).boxed_local()
+    }
+}
+
+impl EditContext<'_> {
+    /// Whether the change goes to all shards. An edit must then accept a membership that already has the change.
+    pub(crate) const fn is_shard(&self) -> bool {
+        self.shards.is_some()
+    }
+
+    pub(crate) fn any_shard(&self, has: &dyn Fn(&Membership) -> bool) -> bool {
+        let mut shards = self.shards.into_iter().flat_map(ShardSet::responding);
+        shards.any(|shard| has(&shard.current.membership))
+    }
+
+    /// Whether this shard's `membership` lacks something that another shard `has`.
+    pub(crate) fn is_elsewhere(&self, membership: &Membership, has: &dyn Fn(&Membership) -> bool) -> bool {
+        !has(membership) && self.any_shard(has)
+    }
+
+    /// Like [`Self::is_elsewhere`], or the network once had it. This tells a repeated removal from a mistyped name.
+    pub(crate) async fn is_removed(
+        &self,
+        membership: &Membership,
+        has: &dyn Fn(&Membership) -> bool,
+    ) -> Result<bool, CliError> {
+        let Some(ShardSet { given, .. }) = self.shards.filter(|_| !has(membership)) else {
+            return Ok(false);
+        };
+        Ok(self.any_shard(has) || given.current.ever(&given.session.client, self.timeout, has).await?)
+    }
+}
+
+impl SharedChangeArgs {
+    /// The options with which a development network's administrator changes that one ledger at once.
+    pub(crate) fn development(identity: &IdentityArgs) -> Self {
+        Self {
+            change: ChangeArgs::development(identity),
+            this_shard: true,
+        }
+    }
+
+    /// These options, with the user's consent to reuse names.
+    pub(crate) fn with_reuse(&self, reuse: ReuseArgs) -> Self {
+        let mut args = self.clone();
+        args.change.reuse = reuse;
+        args
+    }
+
+    /// Like [`ChangeArgs::request_change`], for each shard.
+    pub(crate) fn request_change(
+        &self,
+        global: &GlobalArgs,
+        output: Output,
+        edit: impl AsyncFn(&mut Membership, &EditContext<'_>) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        self.request(global, output, None, async move |membership, context| {
+            edit(membership, context).await.map(|()| Vec::new())
+        })
+    }
+
+    /// Like [`Self::request_change`], preceded by the upgrade and the policy that `goal` needs. `edit` returns warnings.
+    pub(crate) fn request(
+        &self,
+        global: &GlobalArgs,
+        output: Output,
+        goal: Option<&Goal>,
+        edit: impl AsyncFn(&mut Membership, &EditContext<'_>) -> Result<Vec<String>, CliError>,
+    ) -> Result<(), CliError> {
+        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
+        Change {
+            args: self,
+            goal,
+            edit: Box::new(edit),
+            output,
+            timeout,
+        }
+        .run(global)
+    }
+}
+
+/// One run of a command.
+struct Change<'a> {
+    args: &'a SharedChangeArgs,
+    goal: Option<&'a Goal>,
+    edit: Box<dyn Edit + 'a>,
+    output: Output,
+    timeout: Duration,
+}
+
+impl Change<'_> {
+    fn run(&self, global: &GlobalArgs) -> Result<(), CliError> {
+        let (session, approvers) = self.args.change.open(global)?;
+        session.run(async {
+            if !self.args.this_shard
+                && let Some(shards) = ShardSet::read(&session, &approvers.0, self.timeout.min(READ_TIMEOUT)).await?
+            {
+                return self.on_all_shards(&shards, &approvers).await;
+            }
+            self.on_ledger(&self.args.change, &session, &approvers, None)
+                .await?
+                .print(self.output)
+        })
+    }
+
+    async fn on_ledger(
+        &self,
+        args: &ChangeArgs,
+        session: &Session,
+        approvers: &Approvers,
+        shards: Option<&ShardSet>,
+    ) -> Result<Report, CliError> {
+        let (client, timeout) = (&session.client, self.timeout);
+        let before = await_stable_membership(client, timeout).await?;
+        let is_given = shards.is_none_or(|shards| shards.given.network() == session.genesis.network_id());
+        let (mut after, context) = (
+            before.membership.clone(),
+            EditContext {
+                approvers,
+                client,
+                is_given,
+                shards,
+                timeout,
+            },
+        );
+        let warnings = self.edit.apply(&mut after, &context).await?;
+        let requested = args.request_edited(self.output, self.goal, session, approvers, (before.clone(), after));
+        match (requested.await?, self.goal) {
+            (Some(report), _) => Ok(report.with_warnings(warnings)),
+            _ if shards.is_some() => Ok(Report::already("nothing to change".to_owned())),
+            (None, Some(goal)) if args.sign.is_none() => Ok(Report::already(
+                goal.reached_text(&read_governance(client, &before, timeout).await?),
+            )),
+            (None, Some(_)) => Err(unchanged_error("chain")),
+            (None, None) => Err(unchanged_error("membership")),
+        }
+    }
+
+    async fn on_shard(&self, shards: &ShardSet, shard: &Shard, approvers: &Approvers) -> Result<Report, CliError> {
+        let (mut args, mut keys) = (self.args.change.clone(), approvers.0.clone());
+        keys.retain(|key| {
+            shard
+                .current
+                .membership
+                .organisations
+                .iter()
+                .any(|listed| listed.key == key.public())
+        });
+        if let Some(file) = args.sign.as_mut().filter(|_| shard.network() != shards.given.network()) {
+            let name = shard
+                .name
+                .replace(|character: char| !character.is_ascii_alphanumeric(), "-");
+            file.as_mut_os_string().push(format!(".{name}"));
+        }
+        self.on_ledger(&args, &shard.session, &Approvers(keys), Some(shards))
+            .await
+    }
+
+    /// If the given shard refuses the change, it goes to no other.
+    async fn on_all_shards(&self, shards: &ShardSet, approvers: &Approvers) -> Result<(), CliError> {
+        let first = self
+            .on_shard(shards, &shards.given, approvers)
+            .await
+            .map_err(|error| CliError {
+                message: format!(
+                    "shard {}: {}; no other shard was changed",
+                    shards.given.name, error.message
+                ),
+                ..error
+            })?;
+        let mut reports = vec![(shards.given.name.as_str(), first)];
+        let mut failures = Vec::from_iter(shards.missing.iter().map(|shard| (&shard.name, shard.error.clone())));
+        for shard in &shards.others {
+            match self.on_shard(shards, shard, approvers).await {
+                Ok(report) => reports.push((&shard.name, report)),
+                Err(error) => failures.push((&shard.name, error)),
+            }
+        }
+        let reached = Vec::from_iter(reports.iter().map(|(name, _)| *name)).join(", ");
+        merge(reports).print(self.output)?;
+        let Some((_, first)) = failures.first() else {
+            return Ok(());
+        };
+        let causes = failures
+            .iter()
+            .map(|(name, error)| format!("\n  not shard {name}: {}", error.message));
+        let text = format!("the command has reached only {reached}{}", String::from_iter(causes));
+        Err(CliError::new(first.exit, "partial_change", text).hint(
+            "repeat it when every shard responds, with --administrator for each; it skips the shards that have the change",
+        ))
+    }
+}
+
+/// One report with the JSON fields of the first shard, and those of every shard under `shards`.
+fn merge(reports: Vec<(&str, Report)>) -> Report {
+    let (mut merged, mut lines, mut objects) = (Report::already(String::new()), Vec::new(), Vec::new());
+    let first = reports.first().map(|(_, report)| report.json.clone());
+    for (name, Report { summary, json, text }) in reports {
+        lines.push(format!("{name}: {text}"));
+        objects.push(with_fields(
+            json,
+            [("shard", name.into()), ("changes", summary.changes.clone().into())],
+        ));
+        for (all, mut own) in [
+            (&mut merged.summary.changes, summary.changes),
+            (&mut merged.summary.warnings, summary.warnings),
+        ] {
+            own.retain(|line| !all.contains(line));
+            all.extend(own);
+        }
+    }
+    merged.json = with_fields(first.unwrap_or_default(), [("shards", Value::Array(objects))]);
+    Report {
+        text: lines.join("\n"),
+        ..merged
+    }
+}

@@ -1,0 +1,108 @@
+//! How far the last change of a ring has come, and whether another may begin.
+
+use std::collections::BTreeMap;
+
+use quipu_client::linked::{LinkedError, Shards};
+use quipu_crypto::id::NetworkId;
+use quipu_ledger::policy::Detail;
+use quipu_ledger::shard::{Bucket, Ring, ShardRecord};
+
+use crate::error::{CliError, ExitKind};
+
+pub(super) struct RingProgress {
+    /// The newest ring.
+    pub(super) ring: Ring,
+    /// The ring and the buckets of each shard that has responded.
+    parts: BTreeMap<NetworkId, (Ring, ShardRecord)>,
+    failures: BTreeMap<NetworkId, LinkedError>,
+}
+
+impl RingProgress {
+    /// Fails if a shard has forgotten a move. With a newer ring, its claim to the moved buckets would look current.
+    pub(super) async fn read(shards: &Shards) -> Result<Self, CliError> {
+        let states = shards.survey().await;
+        shards.refuse_rolled_back(&states).await?;
+        let (mut parts, mut failures) = (BTreeMap::new(), BTreeMap::new());
+        for (network, state) in states {
+            match state {
+                Ok(state) => parts.extend(state.part.map(|part| (network, part))),
+                Err(error) => failures.extend([(network, error)]),
+            }
+        }
+        Ok(Self {
+            ring: shards.ring(),
+            parts,
+            failures,
+        })
+    }
+
+    /// Fails unless every shard has the newest ring, and exactly the buckets that it gives them.
+    pub(super) fn require_settled(&self) -> Result<(), CliError> {
+        if let Some(error) = self.ring.ledgers.iter().find_map(|network| self.failures.get(network)) {
+            return Err(error.clone().into());
+        }
+        let is_settled = |network: &NetworkId| {
+            self.parts.get(network).is_some_and(|(own, record)| {
+                *own == self.ring && record.outgoing.is_none() && record.serving == self.ring.buckets_of(*network)
+            })
+        };
+        if self.ring.ledgers.iter().all(is_settled) {
+            return Ok(());
+        }
+        Err(
+            CliError::refused(Detail::OutOfTurn, "the last change of the shards is not complete").hint(
+                "repeat the command that began it, or run `quipu shard move`; `quipu shard remove` cancels an addition",
+            ),
+        )
+    }
+
+    /// Fails unless the shards are settled, or the removal of `network` cancels its addition.
+    pub(super) fn require_removable(&self, network: NetworkId) -> Result<(), CliError> {
+        // A shard with an old ring may be a restored one. Its buckets must not become its own again if any have moved.
+        let has_old_ring = self.others(network).any(|(_, (own, _))| *own != self.ring);
+        let is_suspect = has_old_ring && self.unserved_without(network) > 0;
+        if self.is_adding(network) && !is_suspect {
+            Ok(())
+        } else {
+            self.require_settled()
+        }
+    }
+
+    /// Whether current shards, and no former one, still have buckets that the ring gives to `network`.
+    pub(super) fn is_adding(&self, network: NetworkId) -> bool {
+        let planned = self.ring.buckets_of(network);
+        let sources = self.others(network).filter(|(_, (_, record))| {
+            let is_moving = record
+                .outgoing
+                .as_ref()
+                .is_some_and(|outgoing| outgoing.target == network);
+            is_moving || record.serving.iter().any(|bucket| planned.contains(bucket))
+        });
+        let sources = Vec::from_iter(sources.map(|(source, _)| source));
+        !planned.is_empty() && !sources.is_empty() && sources.iter().all(|source| self.ring.ledgers.contains(source))
+    }
+
+    /// Whether another shard has approved a ring with `network`.
+    pub(super) fn has_admitted(&self, network: NetworkId) -> bool {
+        self.others(network).any(|(_, (own, _))| own.ledgers.contains(&network))
+    }
+
+    /// Whether `network` has not responded in time.
+    pub(super) fn is_down(&self, network: NetworkId) -> bool {
+        let failure = self.failures.get(&network).cloned().map(CliError::from);
+        failure.is_some_and(|error| error.exit == ExitKind::Unavailable)
+    }
+
+    /// The number of buckets that none of the other shards serves.
+    pub(super) fn unserved_without(&self, network: NetworkId) -> usize {
+        let is_served = |bucket| {
+            self.others(network)
+                .any(|(_, (_, record))| record.serving.contains(bucket))
+        };
+        Bucket::all().filter(|bucket| !is_served(*bucket)).count()
+    }
+
+    fn others(&self, network: NetworkId) -> impl Iterator<Item = (&NetworkId, &(Ring, ShardRecord))> {
+        self.parts.iter().filter(move |(other, _)| **other != network)
+    }
+}

@@ -1,0 +1,124 @@
+//! The check of `doctor` on a sharded network: whether the shards agree on their members, settings and buckets.
+
+use std::path::Path;
+use std::time::Duration;
+
+use quipu_client::SeedNode;
+use quipu_crypto::key::SecretKey;
+use quipu_genesis::Genesis;
+
+use super::Diagnosis;
+use crate::args::IdentityArgs;
+use crate::commands::governance::agreement;
+use crate::error::CliError;
+use crate::rpc::shard_set::ShardSet;
+use crate::session::ledgers::shard_dirs;
+use crate::session::{
+    ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE, Session, missing_key_error, passphrase, read_genesis,
+};
+
+const CHECK: &str = "shards";
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Compares the shards of the development network in `root`, through the first that responds.
+pub(super) fn check_development_network(root: &Path, identity: &IdentityArgs) -> Result<Vec<Diagnosis>, CliError> {
+    let keys = member_keys(identity, root)?;
+    let mut found = Ok(Vec::new());
+    for dir in shard_dirs(root) {
+        let key = keys.first().cloned().ok_or_else(missing_key_error)?;
+        let session = Session::connect(read_genesis(&dir.join(GENESIS_FILE))?, key, Vec::new(), None)?;
+        found = session.run(compare(&session, &keys));
+        if found.is_ok() {
+            break;
+        }
+    }
+    let advice = "run `quipu doctor` with each node's directory";
+    Ok(found?
+        .into_iter()
+        .chain([Diagnosis::warning("nodes", "not checked", advice)])
+        .collect())
+}
+
+/// Compares the ledger of the node in `dir` with its fellow shards. Finds nothing if it is not a shard or does not
+/// respond, which other checks report.
+pub(super) fn check_node(
+    dir: &Path,
+    (genesis, node_key, contacts): (&Genesis, SecretKey, &[SeedNode]),
+    identity: &IdentityArgs,
+) -> Result<Vec<Diagnosis>, CliError> {
+    let session = Session::connect(genesis.clone(), node_key, contacts.to_vec(), None)?;
+    session.run(async {
+        // A member's key may need a passphrase, so it is loaded only for a shard.
+        if !ShardSet::is_shard(&session, TIMEOUT).await {
+            return Ok(Vec::new());
+        }
+        let compared = async { compare(&session, &member_keys(identity, &dir.join(".."))?).await };
+        Ok(compared
+            .await
+            .unwrap_or_else(|error| vec![Diagnosis::warning(CHECK, error.message, error.hint)]))
+    })
+}
+
+/// The key of `--key`, or else those of the development network in `dir`. Other shards refuse a node's key.
+fn member_keys(identity: &IdentityArgs, dir: &Path) -> Result<Vec<SecretKey>, CliError> {
+    if let Some(file) = identity.key.as_ref().filter(|file| !file.as_os_str().is_empty()) {
+        return Ok(vec![passphrase::load_secret_key(file)?]);
+    }
+    let files = [ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE].map(|name| dir.join(name));
+    let files = files
+        .iter()
+        .rev()
+        .filter(|file| file.is_file() && dir.join(GENESIS_FILE).is_file());
+    files.map(|file| passphrase::load_secret_key(file)).collect()
+}
+
+async fn compare(session: &Session, keys: &[SecretKey]) -> Result<Vec<Diagnosis>, CliError> {
+    use super::DiagnosisStatus::{Failed, Warning};
+
+    let Some(shards) = ShardSet::read(session, keys, TIMEOUT).await? else {
+        return Ok(Vec::new());
+    };
+    let findings = [
+        (
+            Failed,
+            agreement::access(&shards),
+            "repeat the governance command that reached only some shards",
+        ),
+        (
+            Failed,
+            agreement::rings(&shards),
+            "finish `quipu shard add` or `quipu shard remove`, unless a shard was restored",
+        ),
+        (
+            Failed,
+            agreement::buckets(&shards),
+            "unless buckets are moving now, a shard was restored from before a move; rebuild it from a newer copy",
+        ),
+        (
+            Warning,
+            agreement::administration(&shards),
+            "unless this is intended, repeat the governance command",
+        ),
+        (
+            Warning,
+            agreement::engines(&shards).await,
+            "unless this is intended, set the same engine in each node.toml",
+        ),
+        (
+            Warning,
+            agreement::missing(&shards),
+            "check that it is running, and pass a member's key with --key",
+        ),
+    ];
+    let findings = findings.into_iter().filter(|(_, lines, _)| !lines.is_empty());
+    let mut diagnoses =
+        Vec::from_iter(findings.map(|(status, lines, advice)| Diagnosis::new(CHECK, status, lines.join("\n"), advice)));
+    if diagnoses.is_empty() {
+        let count = shards.responding().count();
+        diagnoses.push(Diagnosis::passed(
+            CHECK,
+            format!("all {count} agree on members, settings and buckets"),
+        ));
+    }
+    Ok(diagnoses)
+}

@@ -1,0 +1,207 @@
+//! Reads the membership, the governance and the buckets of every shard of a network, starting from one of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quipu_client::linked::{Ledger, LinkedError};
+use quipu_client::protocol::{ChainGovernance, Consistency};
+use quipu_crypto::id::NetworkId;
+use quipu_crypto::key::SecretKey;
+use quipu_ledger::link::Contact;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::shard::{Bucket, Ring, ShardRecord};
+
+use super::membership::FetchedMembership;
+use super::shards::Rings;
+use crate::error::CliError;
+use crate::session::Session;
+use crate::session::ledgers::ledger_name;
+
+/// A shard that has responded.
+pub(crate) struct Shard {
+    pub(crate) name: String,
+    pub(crate) session: Session,
+    pub(crate) current: FetchedMembership,
+    pub(crate) governance: ChainGovernance,
+    /// For each sharded namespace, the ring that this shard has approved and its buckets.
+    pub(crate) parts: BTreeMap<Namespace, (Ring, ShardRecord)>,
+    contacts: Vec<(NetworkId, Contact)>,
+}
+
+/// A shard that could not be read.
+pub(crate) struct MissingShard {
+    pub(crate) name: String,
+    pub(crate) network: NetworkId,
+    pub(crate) error: CliError,
+}
+
+/// The ledgers that share a sharded namespace with a given one. A removed shard counts while it may have buckets.
+pub(crate) struct ShardSet {
+    /// The ledger from which the others were found.
+    pub(crate) given: Shard,
+    pub(crate) others: Vec<Shard>,
+    pub(crate) missing: Vec<MissingShard>,
+    /// The newest ring of each of the given ledger's sharded namespaces.
+    pub(crate) rings: BTreeMap<Namespace, Ring>,
+}
+
+fn ledger_of(session: &Session, timeout: Duration) -> Ledger {
+    Ledger::new(
+        session.genesis.clone(),
+        session.client.clone(),
+        session.key.clone(),
+        timeout,
+    )
+}
+
+impl Shard {
+    /// `None` if the ledger has no sharded namespace.
+    async fn read(session: &Session, name: String, timeout: Duration) -> Result<Option<Self>, CliError> {
+        let session = session.clone();
+        let ledger = ledger_of(&session, timeout);
+        let mut parts = BTreeMap::new();
+        for (namespace, ring) in Rings::read_with(&ledger, Consistency::Linearizable, timeout).await?.0 {
+            let record = ledger.shard_record(&namespace).await?;
+            parts.extend(record.map(|record| (namespace, (ring, record))));
+        }
+        if parts.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            current: FetchedMembership::read(&session.client, timeout).await?,
+            governance: ledger.governance().await?,
+            contacts: ledger.contacts().await?,
+            name,
+            session,
+            parts,
+        }))
+    }
+
+    pub(crate) fn network(&self) -> NetworkId {
+        self.session.genesis.network_id()
+    }
+}
+
+impl ShardSet {
+    /// Whether a node of the session's ledger responds, and has a sharded namespace.
+    pub(crate) async fn is_shard(session: &Session, timeout: Duration) -> bool {
+        Rings::read(&ledger_of(session, timeout), timeout)
+            .await
+            .is_ok_and(|rings| !rings.0.is_empty())
+    }
+
+    /// Reads the session's ledger and its fellow shards. A shard that refuses the session's key is tried with each of
+    /// `keys`. `None` if the ledger is not a shard, or has been removed and unlinked.
+    pub(crate) async fn read(
+        session: &Session,
+        keys: &[SecretKey],
+        timeout: Duration,
+    ) -> Result<Option<Self>, CliError> {
+        let given = Shard::read(session, ledger_name(None, &session.genesis), timeout).await?;
+        let Some(given) = given else { return Ok(None) };
+        let is_linked = |network: &NetworkId| {
+            *network == given.network() || given.contacts.iter().any(|(linked, _)| linked == network)
+        };
+        let parts = given
+            .parts
+            .iter()
+            .filter(|(_, (ring, _))| ring.ledgers.iter().any(is_linked));
+        let rings = BTreeMap::from_iter(parts.map(|(namespace, (ring, _))| (namespace.clone(), ring.clone())));
+        let mut set = Self {
+            given,
+            others: Vec::new(),
+            missing: Vec::new(),
+            rings,
+        };
+        while let Some(next) = set.unread() {
+            for read in join_all(next.into_iter().map(|network| set.read_other(network, keys, timeout))).await {
+                match read {
+                    Ok(shard) => set.add(shard),
+                    Err(missing) => set.missing.push(missing),
+                }
+            }
+        }
+        set.others.sort_by_key(|shard| (shard.name.len(), shard.name.clone()));
+        Ok(Some(set).filter(|set| !set.rings.is_empty()))
+    }
+
+    /// The shards that have responded, starting with the given one.
+    pub(crate) fn responding(&self) -> impl Iterator<Item = &Shard> + Clone {
+        [&self.given].into_iter().chain(&self.others)
+    }
+
+    pub(crate) fn find(&self, network: NetworkId) -> Option<Result<&Shard, CliError>> {
+        let missing = self.missing.iter().find(|shard| shard.network == network);
+        let found = self.responding().find(|shard| shard.network() == network);
+        found.map(Ok).or_else(|| Some(Err(missing?.error.clone())))
+    }
+
+    /// The number of a namespace's buckets that no responding shard serves or has frozen.
+    pub(crate) fn unheld_buckets(&self, namespace: &Namespace) -> usize {
+        let mut unheld = BTreeSet::from_iter(Bucket::all());
+        for (_, record) in self.responding().filter_map(|shard| shard.parts.get(namespace)) {
+            let frozen = record.outgoing.iter().flat_map(|outgoing| &outgoing.buckets);
+            for bucket in record.serving.iter().chain(frozen.copied()) {
+                unheld.remove(&bucket);
+            }
+        }
+        unheld.len()
+    }
+
+    /// The ledgers to read next, if any: the current ones and then, if they lack buckets, the one that is leaving.
+    fn unread(&self) -> Option<BTreeSet<NetworkId>> {
+        let is_unread = |network: &&NetworkId| self.find(**network).is_none();
+        let current = self.rings.values().flat_map(|ring| &ring.ledgers);
+        let mut next = BTreeSet::from_iter(current.filter(is_unread).copied());
+        if next.is_empty() && self.missing.is_empty() {
+            let incomplete = self.rings.iter().filter(|(name, _)| self.unheld_buckets(name) > 0);
+            next.extend(incomplete.filter_map(|(_, ring)| ring.former.last()).filter(is_unread));
+        }
+        Some(next).filter(|next| !next.is_empty())
+    }
+
+    fn add(&mut self, shard: Shard) {
+        for (namespace, (own, _)) in &shard.parts {
+            if let Some(ring) = self.rings.get_mut(namespace).filter(|ring| ring.epoch < own.epoch) {
+                ring.clone_from(own);
+            }
+        }
+        self.others.push(shard);
+    }
+
+    async fn read_other(
+        &self,
+        network: NetworkId,
+        keys: &[SecretKey],
+        timeout: Duration,
+    ) -> Result<Shard, MissingShard> {
+        let mut contacts = self.responding().flat_map(|shard| &shard.contacts);
+        let contact = contacts
+            .find(|(linked, _)| *linked == network)
+            .map(|(_, contact)| contact);
+        let name = contact.map_or_else(|| network.to_string(), |contact| contact.name.to_string());
+        let read = async |key| {
+            let contact = contact.ok_or(LinkedError::UnknownLedger(network))?;
+            let shard = Shard::read(
+                &self.given.session.linked(network, contact, key)?,
+                name.clone(),
+                timeout,
+            )
+            .await?;
+            // The ledger itself must confirm it, or a dishonest node could direct a change to an unrelated network.
+            let is_known = |listed| self.responding().any(|known| known.network() == listed);
+            let is_fellow = |shard: &Shard| shard.parts.values().any(|(ring, _)| ring.all_ledgers().any(is_known));
+            shard
+                .filter(is_fellow)
+                .ok_or_else(|| CliError::from(LinkedError::NotJoined(name.clone())))
+        };
+        let mut result = read(&self.given.session.key).await;
+        for key in keys {
+            if result.as_ref().is_err_and(|error| error.code == "stranger") {
+                result = read(key).await;
+            }
+        }
+        result.map_err(|error| MissingShard { name, network, error })
+    }
+}
