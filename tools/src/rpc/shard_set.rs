@@ -18,6 +18,9 @@ use crate::error::CliError;
 use crate::session::Session;
 use crate::session::ledgers::ledger_name;
 
+/// The timeout of each read from a removed shard.
+const FORMER_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// A shard that has responded.
 pub(crate) struct Shard {
     pub(crate) name: String,
@@ -36,13 +39,14 @@ pub(crate) struct MissingShard {
     pub(crate) error: CliError,
 }
 
-/// The ledgers that share a sharded namespace with a given one. A removed shard counts while it may have buckets.
+/// The ledgers that share a sharded namespace with a given one, or with one of those. A removed shard counts while it
+/// may have buckets.
 pub(crate) struct ShardSet {
     /// The ledger from which the others were found.
     pub(crate) given: Shard,
     pub(crate) others: Vec<Shard>,
     pub(crate) missing: Vec<MissingShard>,
-    /// The newest ring of each of the given ledger's sharded namespaces.
+    /// The newest ring of each sharded namespace.
     pub(crate) rings: BTreeMap<Namespace, Ring>,
 }
 
@@ -126,6 +130,22 @@ impl ShardSet {
         Ok(Some(set).filter(|set| !set.rings.is_empty()))
     }
 
+    /// Reads the removed shards that are not in the set but are still linked. They may have been shut down.
+    pub(crate) async fn read_former(&self, keys: &[SecretKey]) -> Vec<Result<Shard, MissingShard>> {
+        let is_former = |network: &NetworkId| self.rings.values().any(|ring| ring.former.contains(network));
+        let linked = self
+            .responding()
+            .flat_map(|shard| &shard.contacts)
+            .map(|(network, _)| *network);
+        let former = BTreeSet::from_iter(linked.filter(|network| is_former(network) && self.find(*network).is_none()));
+        join_all(
+            former
+                .into_iter()
+                .map(|network| self.read_other(network, keys, FORMER_TIMEOUT)),
+        )
+        .await
+    }
+
     /// The shards that have responded, starting with the given one.
     pub(crate) fn responding(&self) -> impl Iterator<Item = &Shard> + Clone {
         [&self.given].into_iter().chain(&self.others)
@@ -163,8 +183,9 @@ impl ShardSet {
 
     fn add(&mut self, shard: Shard) {
         for (namespace, (own, _)) in &shard.parts {
-            if let Some(ring) = self.rings.get_mut(namespace).filter(|ring| ring.epoch < own.epoch) {
-                ring.clone_from(own);
+            let newest = self.rings.get(namespace);
+            if newest.map_or_else(|| own.ledgers.contains(&shard.network()), |ring| ring.epoch < own.epoch) {
+                self.rings.insert(namespace.clone(), own.clone());
             }
         }
         self.others.push(shard);
@@ -194,7 +215,7 @@ impl ShardSet {
             let is_fellow = |shard: &Shard| shard.parts.values().any(|(ring, _)| ring.all_ledgers().any(is_known));
             shard
                 .filter(is_fellow)
-                .ok_or_else(|| CliError::from(LinkedError::NotJoined(name.clone())))
+                .ok_or_else(|| CliError::general("not_sharded", "it has not approved a ring with this shard yet"))
         };
         let mut result = read(&self.given.session.key).await;
         for key in keys {

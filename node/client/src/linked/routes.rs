@@ -36,18 +36,23 @@ impl Routes {
         }
     }
 
-    /// Gives each bucket to the shard with the best claim: the newest ring, then serving rather than frozen, then as
-    /// planned. A shard with an old ring gets a bucket only if the planned shard has responded and does not claim it.
+    /// Gives each bucket to the shard with the best claim: one that remembers all its moves, then the newest ring, then
+    /// serving rather than frozen, then as planned. A shard with an old ring gets a bucket only if the planned shard
+    /// has responded and does not claim it.
     pub(super) fn assign(&mut self) {
         let planned = self.ring.owners();
         let mut best = Vec::from_iter(planned.iter().map(|network| (None, *network)));
         for (network, (epoch, record)) in &self.claims {
+            let remembers = self
+                .claims
+                .values()
+                .all(|(_, other)| other.received_from(*network) <= record.sent);
             for bucket in held_buckets(record) {
                 let index = usize::from(bucket.number());
                 if let Some((best, planned)) = best.get_mut(index).zip(planned.get(index))
                     && (*epoch >= self.ring.epoch || self.responding.contains(planned))
                 {
-                    let rank = (*epoch, record.serving.contains(bucket), network == planned);
+                    let rank = (remembers, *epoch, record.serving.contains(bucket), network == planned);
                     *best = (*best).max((Some(rank), *network));
                 }
             }
@@ -80,7 +85,8 @@ mod tests {
             let owner = |states: &[(NetworkId, u64, bool)]| {
                 let mut routes = Routes::planned_by(ring.clone());
                 for (network, epoch, serves) in states {
-                    let record = ShardRecord::new(serves.then_some(bucket).into_iter().collect());
+                    let mut record = ShardRecord::new(serves.then_some(bucket).into_iter().collect());
+                    record.received.extend((*network == new && *serves).then_some((old, 2)));
                     routes.claims.insert(*network, (*epoch, record));
                     routes.responding.insert(*network);
                 }
@@ -96,6 +102,11 @@ mod tests {
             );
             assert_eq!(owner(&[(old, 2, true), (new, 2, true)]), new, "backup before the move");
             assert_eq!(owner(&[(old, 1, true)]), new, "restored, and the new shard is down");
+            assert_eq!(
+                owner(&[(old, 3, true), (new, 2, true)]),
+                new,
+                "restored, and then given a newer ring"
+            );
         }
     }
 }

@@ -338,6 +338,8 @@ fn a_shard_answers_for_the_buckets_that_it_serves_and_for_no_others() {
         "shards": [{"network": other, "name": "other", "urls": [URL]}, {"network": own, "name": null, "urls": []}],
         "serving": serving,
         "outgoing": {"target": other, "buckets": [frozen.to_string()], "stage": "frozen"},
+        "sent": "1",
+        "received": {},
         "height": null,
     });
     assert_eq!(shards, expected);

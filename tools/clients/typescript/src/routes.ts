@@ -45,6 +45,9 @@ interface State {
   shards: (Omit<Link, "name"> & { name: string | null })[];
   serving: string;
   outgoing: { buckets: string[] } | null;
+  /** The numbers of the last messages of moves. Older nodes do not report them. */
+  sent?: string;
+  received?: Record<string, string>;
 }
 
 export interface Table {
@@ -57,25 +60,28 @@ export interface Table {
 }
 
 /** What a shard has said about itself. */
-interface Claim {
+interface Claim extends Pick<State, "sent" | "received"> {
   ring: Ring;
   serving: Set<number>;
   frozen: number[];
 }
 
 /**
- * The shard with the best claim to each bucket: the newest ring, then serving rather than frozen, then as planned.
+ * The shard with the best claim to each bucket: one that remembers all its moves, then the newest ring, then serving
+ * rather than frozen, then as planned.
  *
  * A shard with an old ring may have been restored from a backup, and still claim what it has handed over since. So it
  * gets a bucket only if the planned shard has responded and does not claim it.
  */
 function assign(newest: Ring, claims: [string, Claim][], responding: Set<string>): string[] {
   const best = ringOwners(newest).map((planned) => ({ planned, network: planned, rank: -1n }));
-  for (const [network, { ring, serving, frozen }] of claims) {
+  for (const [network, { ring, serving, frozen, sent }] of claims) {
+    const hasForgotten = claims.some(([, other]) => Number(other.received?.[network]) > Number(sent));
+    const epoch = hasForgotten ? 0n : ring.epoch;
     for (const bucket of [...serving, ...frozen]) {
       const owner = best[bucket];
       if (!owner || (ring.epoch < newest.epoch && !responding.has(owner.planned))) continue;
-      const rank = ring.epoch * 4n + BigInt(serving.has(bucket)) * 2n + BigInt(network === owner.planned);
+      const rank = epoch * 4n + BigInt(serving.has(bucket)) * 2n + BigInt(network === owner.planned);
       if (rank > owner.rank) Object.assign(owner, { network, rank });
     }
   }
@@ -190,7 +196,7 @@ export class Routes {
       throw new Refused(409, { code: "wrong_shard", detail: `${shard.name} is not a shard yet` });
     });
     const [serving, frozen] = [new Set(decodeBuckets(state.serving)), state.outgoing?.buckets.map(Number) ?? []];
-    const claim = { ring: this.#learn(state), serving, frozen };
+    const claim = { ...state, ring: this.#learn(state), serving, frozen };
     this.#claims.set(network, claim);
     return claim;
   }

@@ -8,6 +8,7 @@ use quipu_genesis::text::write_lifetime;
 use quipu_ledger::policy::Policy;
 
 use super::reconfigure::{printable, writers_text};
+use crate::error::CliError;
 use crate::rpc::shard_set::{Shard, ShardSet};
 
 /// The most differences of one kind that are listed.
@@ -35,9 +36,28 @@ pub(crate) fn access(shards: &ShardSet) -> Vec<String> {
     });
     for name in shards.rings.keys() {
         let holders = shards.responding().filter(|shard| shard.parts.contains_key(name));
-        lines.extend(compare(holders, |shard| {
+        let differences = compare(holders.clone(), |shard| {
             namespace_setting(shard, name).into_iter().collect()
-        }));
+        });
+        lines.extend(differences);
+        // The same writers give other rights to a member whose organisation differs.
+        if lines.is_empty() {
+            lines = compare(holders, |shard| {
+                let membership = &shard.current.membership;
+                let writers = membership
+                    .members
+                    .iter()
+                    .filter(|member| membership.may_write(member, name));
+                writers
+                    .map(|member| {
+                        (
+                            format!("the right of {} to write in {name}", member.name),
+                            "granted".to_owned(),
+                        )
+                    })
+                    .collect()
+            });
+        }
     }
     lines
 }
@@ -129,6 +149,26 @@ pub(crate) fn buckets(shards: &ShardSet) -> Vec<String> {
         }
     }
     lines
+}
+
+/// Fails if `shard` has a member whose key another shard has revoked.
+pub(crate) async fn refuse_revoked(shards: &ShardSet, shard: &Shard, timeout: Duration) -> Result<(), CliError> {
+    for other in shards.responding() {
+        let members = shard.current.membership.members.iter();
+        for member in members.filter(|member| other.current.membership.member(&member.key).is_none()) {
+            if other
+                .current
+                .ever(&other.session.client, timeout, &|old| old.member(&member.key).is_some())
+                .await?
+            {
+                let (member, there, here) = (printable(&member.name), &other.name, &shard.name);
+                let text = format!("the key of member {member} is revoked on shard {there}, but not on shard {here}");
+                return Err(CliError::general("partial_change", text)
+                    .hint("repeat `quipu member revoke` or `quipu member rotate` first; no bucket was moved"));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The shards that could not be compared.

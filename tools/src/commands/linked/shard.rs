@@ -86,7 +86,7 @@ struct RingArgs {
 #[derive(Args, Debug)]
 pub(crate) struct Init {
     /// The other ledgers: their genesis files, or directories of `network up` (default for a sharded development
-    /// network: its running shards).
+    /// network: the shards of `default`).
     #[arg(value_name = "DIR|FILE")]
     shards: Vec<PathBuf>,
     #[command(flatten)]
@@ -126,7 +126,7 @@ impl ShardCommand {
             Self::Add(add) => add.run(global, output),
             Self::Remove(remove) => remove.run(global, output),
             Self::Move(target) => target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
-                move_buckets(&target.open(ledgers).await?, output).await
+                move_buckets(&target.open(ledgers).await?, global, output).await
             }),
         }
     }
@@ -197,30 +197,48 @@ impl RingArgs {
             ledgers.clone()
         };
         move_buckets(
-            &Shards::new(ledgers.clone(), self.target.namespace.clone(), ring.clone()),
+            &Shards::new(ledgers, self.target.namespace.clone(), ring.clone()),
+            global,
             output,
         )
-        .await?;
-        self.note_differences(&ledgers, global, output).await;
-        Ok(())
+        .await
     }
+}
 
-    /// Notes what the change has left different between the shards, and which namespaces it has not covered.
-    async fn note_differences(&self, ledgers: &Ledgers, global: &GlobalArgs, output: Output) {
-        let Ok(Some(shards)) = read_shard_set(ledgers, global).await else {
-            return;
-        };
-        let engines = agreement::engines(&shards).await;
-        for text in agreement::warnings(&shards).into_iter().chain(engines) {
-            output.note(format_args!("warning: {text}"));
-        }
-        let own = shards.rings.get(&self.target.namespace).map(|ring| &ring.ledgers);
-        for (namespace, _) in shards.rings.iter().filter(|(_, ring)| Some(&ring.ledgers) != own) {
-            output.note(format_args!(
-                "note: namespace '{namespace}' has other shards; change them with --namespace {namespace}"
-            ));
+/// Prints and returns what differs between the shards. Fails if a shard that has no buckets yet has missed a
+/// revocation, which happens if its requests were written before that.
+async fn compare_shards(routed: &Shards, global: &GlobalArgs, output: Output) -> Result<Vec<String>, CliError> {
+    let Some(shards) = read_shard_set(routed.ledgers(), global).await? else {
+        return Ok(Vec::new());
+    };
+    let (namespace, ring) = (routed.namespace(), routed.ring());
+    for shard in shards
+        .responding()
+        .filter(|shard| ring.ledgers.contains(&shard.network()))
+    {
+        if shard
+            .parts
+            .get(namespace)
+            .is_some_and(|(_, record)| record.serving.is_empty() && record.received.is_empty())
+        {
+            agreement::refuse_revoked(&shards, shard, routed.ledgers().first().timeout).await?;
         }
     }
+    let mut warnings = agreement::warnings(&shards);
+    warnings.extend(
+        agreement::engines(&shards)
+            .await
+            .iter()
+            .map(|line| format!("the shards differ in {line}")),
+    );
+    let others = shards.rings.iter().filter(|(_, other)| other.ledgers != ring.ledgers);
+    warnings.extend(
+        others.map(|(name, _)| format!("namespace '{name}' has other shards; this command covers only '{namespace}'")),
+    );
+    for text in &warnings {
+        output.note(format_args!("warning: {text}"));
+    }
+    Ok(warnings)
 }
 
 async fn read_shard_set(ledgers: &Ledgers, global: &GlobalArgs) -> Result<Option<ShardSet>, CliError> {
@@ -229,7 +247,8 @@ async fn read_shard_set(ledgers: &Ledgers, global: &GlobalArgs) -> Result<Option
     ShardSet::read(&Session::of_ledger(first, global), &keys, first.timeout).await
 }
 
-async fn move_buckets(shards: &Shards, output: Output) -> Result<(), CliError> {
+async fn move_buckets(shards: &Shards, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+    let warnings = compare_shards(shards, global, output).await?;
     let (bar, mut noted) = (Progress::new(output, "buckets", 0), 0);
     let show = |progress: quipu_client::linked::MoveProgress| {
         let (done, total) = (progress.buckets, progress.buckets.saturating_add(progress.remaining));
@@ -259,7 +278,7 @@ async fn move_buckets(shards: &Shards, output: Output) -> Result<(), CliError> {
     let (buckets, keys) = (moved.buckets, moved.keys);
     let (json, table, _) = shard_list::describe(shards).await?;
     let moved = json!({"buckets": buckets.to_string(), "keys": keys.to_string()});
-    let json = crate::output::format::with_fields(json, [("moved", moved)]);
+    let json = crate::output::format::with_fields(json, [("moved", moved), ("warnings", warnings.into())]);
     output.done(
         &json,
         format!("moved {buckets} buckets with {keys} keys\n{table}"),
@@ -268,17 +287,30 @@ async fn move_buckets(shards: &Shards, output: Output) -> Result<(), CliError> {
 }
 
 impl Init {
-    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let mut others = self.shards.clone();
-        if others.is_empty() {
-            others.extend(
-                global
-                    .network
-                    .iter()
-                    .flat_map(|root| shard_dirs(root))
-                    .filter(|dir| is_running(dir)),
-            );
+    /// The directories of the current shards, if the network is a sharded development network.
+    fn development_shards(&self, global: &GlobalArgs) -> Result<Vec<PathBuf>, CliError> {
+        let mut dirs = global.network.as_deref().map(shard_dirs).unwrap_or_default();
+        if !dirs.is_empty() {
+            let default = NamespaceArgs {
+                namespace: Namespace::new("default")?,
+                ..self.ring.target.clone()
+            };
+            let ring = default.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
+                Ok(default.open(ledgers).await?.ring())
+            })?;
+            dirs.retain(|dir| {
+                genesis_of(&global.for_ledger(dir)).is_ok_and(|it| ring.ledgers.contains(&it.network_id()))
+            });
         }
+        Ok(dirs)
+    }
+
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let others = if self.shards.is_empty() {
+            self.development_shards(global)?
+        } else {
+            self.shards.clone()
+        };
         let given = others
             .iter()
             .map(|path| global.for_ledger(path))
@@ -292,8 +324,9 @@ impl Init {
                 .approve((ledgers, &ring.ledgers), &ring, &others, global, output)
                 .await?
             {
-                shard_list::print(&self.ring.target.open(ledgers).await?, output).await?;
-                self.ring.note_differences(ledgers, global, output).await;
+                let shards = self.ring.target.open(ledgers).await?;
+                compare_shards(&shards, global, output).await?;
+                shard_list::print(&shards, output).await?;
             }
             Ok(())
         })

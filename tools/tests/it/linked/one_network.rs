@@ -146,7 +146,7 @@ fn with_the_first_shard_down_the_other_serves_and_a_revocation_is_resumed() {
 
     let (code, message) = net.run(&format!("member revoke clerk {SHORT}")).expect(5).error();
     assert_eq!(code, "partial_change");
-    assert_has(&message, "only shard2\n  not shard shard1");
+    assert_has(&message, "only for shard2\n  shard shard1");
     start(&net, "shard1");
     assert_has(
         &net.run("doctor shard2/node1").expect(1).out,
@@ -175,7 +175,7 @@ fn a_new_shard_inherits_what_is_current() {
     }
     let options = "--namespace notary --key clerk.key --administrator admin.key";
     let added = net.run_text(&format!("shard add {options}")).expect(0).err;
-    assert!(!added.contains("warning"), "{added}");
+    assert!(!added.contains("differ"), "{added}");
     assert_has(&added, "namespace 'default' has other shards");
     // This ledger was founded before the changes, and its node runs Raft.
     let added = net
@@ -216,6 +216,57 @@ fn approve_south(net: &Network, dir: &str) {
     {
         send(net, request);
     }
+}
+
+#[test]
+#[ignore = "full tier: makes many changes on three ledgers"]
+fn a_revocation_reaches_a_shard_that_was_being_added_and_one_that_was_removed() {
+    let net = two_shards("");
+    start(&net, "south");
+    net.ok("key generate clerk.key");
+    net.ok("member add clerk clerk.key --role writer");
+    let written = net.ok("shard add south --sign requests");
+    net.ok("member revoke clerk");
+    for request in written["requests"].as_array().unwrap() {
+        send(&net, request);
+    }
+    assert_has(&net.run("shard move").expect(1).error().1, "but not on shard south");
+    net.ok("member revoke clerk");
+    net.ok("shard remove south");
+
+    // The command is resumed although the first shard refuses its key.
+    net.ok("member revoke client --network shard1 --this-shard");
+    net.ok("member revoke client");
+    for shard in ["shard2", "south"] {
+        net.run(&format!("member list --network {shard}")).expect(6);
+    }
+}
+
+#[test]
+#[ignore = "full tier: makes many changes on three ledgers"]
+fn the_shards_of_another_namespace_are_changed_and_compared_too() {
+    let net = two_shards("");
+    start(&net, "south");
+    for line in [
+        "namespace add orders --writers organisation:development",
+        "namespace add orders --writers organisation:development --network south",
+        "shard init south --namespace orders --network shard2",
+        "key generate clerk.key",
+        "key generate bank.key",
+        "genesis organisation bank --administrator bank.key --out bank.toml",
+        "organisation add bank.toml",
+        "member add clerk clerk.key --organisation bank --network south --this-shard",
+    ] {
+        net.ok(line);
+    }
+    assert_eq!(
+        net.run("member add clerk clerk.key").expect(1).error().0,
+        "partial_change"
+    );
+    assert_has(
+        &net.run("doctor .").expect(1).out,
+        "clerk to write in orders: absent on south",
+    );
 }
 
 /// Takes the first step of a move from the first shard to `target`, for the bucket of `key`.

@@ -1,5 +1,7 @@
 //! Routes for a sharded namespace: its ring with this ledger's buckets, and a scan of those buckets by plain key.
 
+use std::collections::BTreeMap;
+
 use axum::extract::State;
 use axum::response::Response;
 use quipu_client::protocol::Entry;
@@ -38,6 +40,11 @@ pub(in crate::api::http) struct ShardsView {
     serving: Buckets,
     /// The move that this ledger is the source of; null if there is none.
     outgoing: Option<MoveView>,
+    /// The number of the last message that this ledger has sent in any move.
+    sent: Number,
+    /// By network id, the number of the last message received from that ledger. If it exceeds that ledger's `sent`,
+    /// that ledger was read earlier, or was restored from an older copy.
+    received: BTreeMap<String, Number>,
     /// The state was read as it was after this block.
     height: Number,
 }
@@ -133,6 +140,12 @@ pub(in crate::api::http) async fn get(
         shards,
         serving: Buckets::from(&record.serving),
         outgoing: record.outgoing.map(MoveView::from),
+        sent: record.sent.into(),
+        received: record
+            .received
+            .iter()
+            .map(|(source, number)| (source.to_string(), (*number).into()))
+            .collect(),
         height: state.height().into(),
     })
 }

@@ -48,19 +48,24 @@ class Claim(NamedTuple):
     epoch: int  # of its own ring
     serving: set[int]
     frozen: set[int]
+    sent: int  # the number of its last message in a move
+    received: dict[str, int]  # that of the last message from each other shard
 
 
 def assign(ring: Ring, claims: Mapping[str, Claim], responding: set[str]) -> list[str]:
-    """The shard with the best claim to each bucket: the newest ring, then serving rather than frozen, then as planned.
+    """The shard with the best claim to each bucket: one that remembers all its moves, then the newest ring, then
+    serving rather than frozen, then as planned.
 
     A shard with an old ring may have been restored from a backup, and still claim what it has handed over since. So it
     gets a bucket only if the planned shard has responded and does not claim it."""
     planned = ring.owners()
-    best = [(0, False, False, network) for network in planned]
-    for network, (epoch, serving, frozen) in claims.items():
+    best = [(False, 0, False, False, network) for network in planned]
+    for network, (epoch, serving, frozen, sent, _) in claims.items():
+        remembers = all(other.received.get(network, 0) <= sent for other in claims.values())
         for bucket in (serving | frozen).intersection(range(BUCKETS)):
             if epoch >= ring.epoch or planned[bucket] in responding:
-                best[bucket] = max(best[bucket], (epoch, bucket in serving, network == planned[bucket], network))
+                rank = remembers, epoch, bucket in serving, network == planned[bucket]
+                best[bucket] = max(best[bucket], (*rank, network))
     return [network for *_, network in best]
 
 
@@ -201,7 +206,10 @@ class Routes:
             self._claims.pop(network, None)
             raise quipu.Refused(409, {"code": "wrong_shard", "detail": f"{name} is not a shard yet"}) from refused
         ring, frozen = self._learn(state), state["outgoing"]["buckets"] if state["outgoing"] else ()
-        self._claims[network] = claim = Claim(ring.epoch, decode_buckets(state["serving"]), set(map(int, frozen)))
+        # Older nodes do not report these numbers.
+        sent, received = state.get("sent", 2**64), {source: int(n) for source, n in state.get("received", {}).items()}
+        claim = Claim(ring.epoch, decode_buckets(state["serving"]), set(map(int, frozen)), int(sent), received)
+        self._claims[network] = claim
         return ring, claim
 
     def _learn(self, state: Any) -> Ring:

@@ -9,6 +9,7 @@ use quipu_ledger::operation::Namespace;
 
 use super::await_stable_membership;
 use super::validation::{normalise, validate};
+use crate::commands::governance::agreement::refuse_revoked;
 use crate::error::CliError;
 use crate::rpc::shard_set::{Shard, ShardSet};
 
@@ -34,6 +35,7 @@ impl Inheritance {
         };
         let current = shards.responding().filter(is_current);
         let model = current.clone().next().unwrap_or(&shards.given);
+        refuse_revoked(shards, model, ledger.timeout).await?;
         let (mut history, mut next) = (Vec::new(), Some(model.current.clone()));
         while let Some(fetched) = next {
             next = fetched.previous(&model.session.client, ledger.timeout).await?;

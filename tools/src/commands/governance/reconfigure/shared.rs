@@ -19,7 +19,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::rpc::levels::read_governance;
-use crate::rpc::shard_set::{Shard, ShardSet};
+use crate::rpc::shard_set::{MissingShard, Shard, ShardSet};
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
 /// Options for a change that applies to every shard, if the network has shards.
@@ -153,7 +153,7 @@ impl Change<'_> {
         let (session, approvers) = self.args.change.open(global)?;
         session.run(async {
             if !self.args.this_shard
-                && let Some(shards) = ShardSet::read(&session, &approvers.0, self.timeout.min(READ_TIMEOUT)).await?
+                && let Some(shards) = self.read_shards(&session, &approvers).await?
             {
                 return self.on_all_shards(&shards, &approvers).await;
             }
@@ -161,6 +161,20 @@ impl Change<'_> {
                 .await?
                 .print(self.output)
         })
+    }
+
+    async fn read_shards(&self, session: &Session, approvers: &Approvers) -> Result<Option<ShardSet>, CliError> {
+        let timeout = self.timeout.min(READ_TIMEOUT);
+        let mut read = ShardSet::read(session, &approvers.0, timeout).await;
+        // The change that is being resumed may have revoked the session's key on this shard.
+        for key in &approvers.0 {
+            if read.as_ref().is_err_and(|error| error.code == "stranger") {
+                read = ShardSet::read(&session.reopen_with(key)?, &approvers.0, timeout)
+                    .await
+                    .or(read);
+            }
+        }
+        read
     }
 
     async fn on_ledger(
@@ -218,6 +232,16 @@ impl Change<'_> {
 
     /// If the given shard refuses the change, it goes to no other.
     async fn on_all_shards(&self, shards: &ShardSet, approvers: &Approvers) -> Result<(), CliError> {
+        if let Some(MissingShard { name, error, .. }) =
+            shards.missing.first().filter(|_| self.args.change.sign.is_some())
+        {
+            let text = format!(
+                "no request was written, because shard {name} cannot be read: {}",
+                error.message
+            );
+            return Err(CliError::new(error.exit, error.code.clone(), text)
+                .hint("repeat the command when it responds, or write each other shard's request with --this-shard"));
+        }
         let first = self
             .on_shard(shards, &shards.given, approvers)
             .await
@@ -236,15 +260,30 @@ impl Change<'_> {
                 Err(error) => failures.push((&shard.name, error)),
             }
         }
+        // Members still read the history on a removed shard, and write to its other namespaces.
+        let (former, mut skipped) = (shards.read_former(&approvers.0).await, Vec::new());
+        for read in &former {
+            let (name, result) = match read {
+                Ok(shard) => (&shard.name, self.on_shard(shards, shard, approvers).await),
+                Err(missing) => (&missing.name, Err(missing.error.clone())),
+            };
+            match result {
+                Ok(report) => reports.push((name, report)),
+                Err(error) => skipped.push(format!("the removed shard {name} was not changed: {}", error.message)),
+            }
+        }
         let reached = Vec::from_iter(reports.iter().map(|(name, _)| *name)).join(", ");
-        merge(reports).print(self.output)?;
+        merge(reports).with_warnings(skipped).print(self.output)?;
         let Some((_, first)) = failures.first() else {
             return Ok(());
         };
         let causes = failures
             .iter()
-            .map(|(name, error)| format!("\n  not shard {name}: {}", error.message));
-        let text = format!("the command has reached only {reached}{}", String::from_iter(causes));
+            .map(|(name, error)| format!("\n  shard {name}: {}", error.message));
+        let text = format!(
+            "the command has succeeded only for {reached}{}",
+            String::from_iter(causes)
+        );
         Err(CliError::new(first.exit, "partial_change", text).hint(
             "repeat it when every shard responds, with --administrator for each; it skips the shards that have the change",
         ))
