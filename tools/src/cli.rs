@@ -135,7 +135,7 @@ pub(crate) enum Command {
     Intent(intent::IntentCommand),
     /// Finish the intents that their clients have left in doubt.
     ///
-    /// Watches this ledger and those that it is linked to. Commits an intent if every ledger can prepare it before its
+    /// Watches this ledger and all that links lead to. Commits an intent if every ledger can prepare it before its
     /// deadline, and rolls it back otherwise. Also advances the links to the ledgers' current voters. Prints one line
     /// for each intent, and runs until it is interrupted. It needs only a member's key, and several can run at once.
     Relay(relay::Relay),

@@ -1,10 +1,13 @@
 //! The relayer: carries one intent through prepare, decision, and commit or roll-back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use futures_util::future::{join_all, try_join_all};
+use futures_util::stream::FuturesUnordered;
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::governance::Level;
 use quipu_ledger::intent::{
@@ -20,7 +23,7 @@ use super::{Backoff, Ledger, Ledgers, LinkedError};
 use crate::client::wall_time;
 use crate::protocol::ChainGovernance;
 
-/// The longest that a ledger which does not respond holds up the work on the others.
+/// The longest timeout of one request.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How far to carry an intent.
@@ -37,20 +40,31 @@ pub enum Phase {
 /// The work on one intent. Any number of members can work on the same intent at once.
 #[derive(Debug)]
 pub struct IntentRun<'r> {
+    requester: Requester<'r>,
+    progress: IntentProgress,
+    pub(super) decided_at: Height,
+    /// Why work was left undone. A permanent cause is not replaced by a later one.
+    failure: Option<LinkedError>,
+}
+
+/// Makes the requests of a run. Each request in flight has its own clone, so that none waits for another.
+#[derive(Clone, Debug)]
+struct Requester<'r> {
     ledgers: &'r Ledgers,
     signed: &'r SignedIntent,
     id: IntentId,
-    progress: IntentProgress,
     views: BTreeMap<NetworkId, View>,
-    pub(super) decided_at: Height,
-    /// Why the last round did not do all its work.
-    failure: Option<LinkedError>,
-    /// Whether this run has sent a step to any ledger.
-    has_sent: AtomicBool,
+    /// The ledgers that are not contacted, each with the reason.
+    skipped: BTreeMap<NetworkId, LinkedError>,
+    /// Whether the run has sent a step to any ledger.
+    has_sent: Arc<AtomicBool>,
 }
 
+/// What a ledger has recorded about the intent.
+type Reading = (View, Option<IntentStatus>, Option<Dated<DecisionRecord>>);
+
 /// What has been read from a ledger.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct View {
     ledger: Ledger,
     governance: ChainGovernance,
@@ -61,21 +75,24 @@ struct View {
 }
 
 /// What a step has changed on a ledger, and at which height.
-struct Effect(NetworkId, Option<IntentStatus>, Option<Decision>, Height);
+struct Effect(Option<IntentStatus>, Option<Decision>, Height);
 
 impl Ledgers {
     /// Begins to work on an intent. This sends nothing yet.
     #[must_use]
     pub fn relay<'r>(&'r self, signed: &'r SignedIntent) -> IntentRun<'r> {
         IntentRun {
-            ledgers: self,
-            signed,
-            id: signed.intent.id(),
+            requester: Requester {
+                ledgers: self,
+                signed,
+                id: signed.intent.id(),
+                views: BTreeMap::new(),
+                skipped: BTreeMap::new(),
+                has_sent: Arc::default(),
+            },
             progress: IntentProgress::default(),
-            views: BTreeMap::new(),
             decided_at: Height::ZERO,
             failure: None,
-            has_sent: AtomicBool::new(false),
         }
     }
 }
@@ -99,7 +116,14 @@ impl IntentRun<'_> {
             })
     }
 
-    /// Sends the steps that are due until the intent has reached `phase`.
+    /// Leaves out a ledger that is known to be down with the error `cause`. [`Self::run`] then returns as soon as it
+    /// has done what the other ledgers allow.
+    pub fn skip(&mut self, network: NetworkId, cause: LinkedError) {
+        self.requester.skipped.insert(network, cause);
+    }
+
+    /// Sends the steps that are due until the intent has reached `phase`. A ledger that does not respond delays only
+    /// the steps that need it.
     ///
     /// # Errors
     /// [`LinkedError::InDoubt`] after `timeout`, or at once if its cause is permanent. [`Self::progress`] then says
@@ -107,33 +131,27 @@ impl IntentRun<'_> {
     /// nothing has been sent, and no ledger that responded knows the intent.
     pub async fn run(&mut self, phase: Phase, timeout: Duration) -> Result<(), LinkedError> {
         let mut backoff = Backoff::new(timeout);
+        // A read must time out before the run does, so that the error can name its ledger.
+        let request_timeout = timeout.min(ATTEMPT_TIMEOUT).mul_f64(0.9);
+        self.failure = None;
         let work = async {
-            self.refresh().await;
-            while !self.has_reached(phase) {
-                let is_stuck = !self.round().await;
-                if is_stuck && (self.failure.as_ref().is_some_and(LinkedError::is_permanent) || !backoff.wait().await) {
-                    return;
-                }
-                if is_stuck {
-                    self.refresh().await;
-                }
-            }
+            while self.attempt(phase, request_timeout).await && !self.has_reached(phase) && backoff.wait().await {}
         };
         let _timed_out = tokio::time::timeout(timeout, work).await;
         if self.has_reached(phase) {
             return Ok(());
         }
-        let has_begun = *self.has_sent.get_mut()
+        let has_begun = self.requester.has_sent.load(Ordering::Relaxed)
             || self.progress.decision.is_some()
             || self.progress.statuses.values().any(Option::is_some);
         Err(match self.failure.take() {
             Some(cause) if cause.is_permanent() && !has_begun => cause,
-            cause => LinkedError::InDoubt(self.id, cause.map(Box::new)),
+            cause => LinkedError::InDoubt(self.requester.id, cause.map(Box::new)),
         })
     }
 
     fn has_reached(&self, phase: Phase) -> bool {
-        let (intent, is_decided) = (&self.signed.intent, self.progress.decision.is_some());
+        let (intent, is_decided) = (&self.requester.signed.intent, self.progress.decision.is_some());
         let has_answered = |network: &NetworkId| matches!(self.progress.statuses.get(network), Some(Some(_)));
         match phase {
             Phase::Prepared => is_decided || intent.ledgers().iter().all(has_answered),
@@ -144,39 +162,126 @@ impl IntentRun<'_> {
 
     /// Reads the intent's state from all its ledgers. Returns why one of them did not respond, if any.
     pub async fn refresh(&mut self) -> Option<&LinkedError> {
-        let intent = &self.signed.intent;
-        // The home ledger is linked to all the others, so they can be found once it is.
-        let _found = self.ledgers.get(intent.home).await;
-        let mut networks = intent.ledgers();
-        networks.insert(intent.home);
-        let read = join_all(networks.iter().map(|network| self.read(*network))).await;
-        self.progress.statuses.clear();
-        for (network, read) in networks.into_iter().zip(read) {
-            match read {
-                Ok((view, status, decision)) => {
-                    self.views.insert(network, view);
-                    self.progress.statuses.insert(network, status);
-                    if let Some((record, height)) = decision {
-                        (self.progress.decision, self.decided_at) = (Some(record.decision), height);
-                    }
-                }
-                Err(error) => self.failure = Some(error),
+        let networks = self.networks();
+        let readings = join_all(
+            networks
+                .iter()
+                .map(|network| self.requester.read(*network, ATTEMPT_TIMEOUT)),
+        )
+        .await;
+        self.failure = None;
+        for (network, reading) in networks.into_iter().zip(readings) {
+            if let Err(error) = self.on_reading(network, reading) {
+                self.failure = Some(error);
             }
+        }
+        self.failure.as_ref()
+    }
+
+    /// The ledgers of the legs, and the home ledger.
+    fn networks(&self) -> BTreeSet<NetworkId> {
+        let intent = &self.requester.signed.intent;
+        intent.ledgers().into_iter().chain([intent.home]).collect()
+    }
+
+    /// Reads every ledger once, and sends each step as soon as the responses so far make it due. Returns whether
+    /// another attempt could get further.
+    async fn attempt(&mut self, phase: Phase, request_timeout: Duration) -> bool {
+        let (intent, reader) = (&self.requester.signed.intent, &self.requester.clone());
+        // The ledgers with a request in flight, or one that has failed in this attempt.
+        let mut busy = self.networks();
+        let (mut reads, mut steps) = (FuturesUnordered::new(), FuturesUnordered::new());
+        for network in self.networks() {
+            reads.push(async move { (network, reader.read(network, request_timeout).await) });
+        }
+        let mut may_recover = false;
+        loop {
+            let (network, result) = tokio::select! {
+                Some((network, reading)) = reads.next() => (network, self.on_reading(network, reading)),
+                Some((network, effect)) = steps.next() => (network, self.on_effect(network, effect)),
+                else => return may_recover || busy.is_empty(),
+            };
+            if let Err(error) = result {
+                may_recover |= !error.is_permanent() && reader.skipped.values().all(|cause| *cause != error);
+                self.failure = self.failure.take().filter(LinkedError::is_permanent).or(Some(error));
+            } else {
+                busy.remove(&network);
+            }
+            // An early refusal must not lead to a decision that the caller has not asked for.
+            let awaits_answers = phase == Phase::Prepared && !(reads.is_empty() && steps.is_empty());
+            if awaits_answers || self.has_reached(phase) {
+                continue;
+            }
+            self.progress.is_expired |= wall_time() >= intent.deadline;
+            let (decided_at, is_first) = (self.decided_at, self.progress.statuses.values().all(Option::is_none));
+            for task in self.progress.tasks(intent) {
+                let target = match task {
+                    Task::Prepare(network) | Task::Finish(network, _) => network,
+                    Task::Decide(..) => intent.home,
+                };
+                if !busy.insert(target) {
+                    continue;
+                }
+                if matches!(task, Task::Prepare(_)) {
+                    // Until the ledger answers, it may or may not have the locks.
+                    self.progress.statuses.remove(&target);
+                }
+                let requester = self.requester.clone();
+                steps.push(async move { (target, requester.perform(&task, decided_at, is_first).await) });
+            }
+        }
+    }
+
+    fn on_reading(&mut self, network: NetworkId, reading: Result<Reading, LinkedError>) -> Result<(), LinkedError> {
+        self.progress.statuses.remove(&network);
+        let (view, status, decision) = reading?;
+        self.requester.views.insert(network, view);
+        self.progress.statuses.insert(network, status);
+        if let Some((record, height)) = decision {
+            (self.progress.decision, self.decided_at) = (Some(record.decision), height);
         }
         if self.progress.decision == Some(Decision::Commit) {
             // A ledger that was read before it prepared.
             self.progress.statuses.retain(|_, status| status.is_some());
         }
-        self.failure.as_ref()
+        Ok(())
     }
 
-    async fn read(
-        &self,
-        network: NetworkId,
-    ) -> Result<(View, Option<IntentStatus>, Option<Dated<DecisionRecord>>), LinkedError> {
+    fn on_effect(&mut self, network: NetworkId, effect: Result<Effect, LinkedError>) -> Result<(), LinkedError> {
+        let Effect(status, decision, height) = effect.inspect_err(|error| {
+            // The home ledger's clock decides, and it can be ahead of this machine's.
+            self.progress.is_expired |= error.detail() == Some(Detail::IntentExpired);
+            if error.is_permanent() {
+                // If the step was a prepare, it has locked nothing.
+                self.progress.statuses.entry(network).or_default();
+            }
+        })?;
+        if let Some((status, view)) = status.zip(self.requester.views.get_mut(&network)) {
+            view.status_at = height;
+            self.progress.statuses.insert(network, Some(status));
+        }
+        if decision.is_some() {
+            (self.progress.decision, self.decided_at) = (decision, height);
+        }
+        Ok(())
+    }
+}
+
+impl Requester<'_> {
+    async fn read(&self, network: NetworkId, timeout: Duration) -> Result<Reading, LinkedError> {
         let intent = &self.signed.intent;
+        if let Some(cause) = self.skipped.get(&network) {
+            return Err(cause.clone());
+        }
+        if network != intent.home && self.ledgers.find(network).is_none() {
+            // The home ledger is linked to all the others, so they can be found once it is.
+            if let Some(cause) = self.skipped.get(&intent.home) {
+                return Err(cause.clone());
+            }
+            let _found = self.ledgers.get(intent.home).await;
+        }
         let mut ledger = self.ledgers.get(network).await?;
-        ledger.timeout = ledger.timeout.min(ATTEMPT_TIMEOUT);
+        ledger.timeout = ledger.timeout.min(timeout);
         let mut peers = if network == intent.home {
             intent.ledgers()
         } else {
@@ -202,37 +307,11 @@ impl IntentRun<'_> {
         Ok((view, status.map(|(record, _)| record.status), decision))
     }
 
-    /// Sends the steps that are due, all at once. Returns whether any of them was applied.
-    async fn round(&mut self) -> bool {
-        self.progress.is_expired |= wall_time() >= self.signed.intent.deadline;
-        let tasks = self.progress.tasks(&self.signed.intent);
-        let results = join_all(tasks.iter().map(|task| self.perform(task))).await;
-        let has_progressed = results.iter().any(Result::is_ok);
-        for result in results {
-            match result {
-                Ok(Effect(network, status, decision, height)) => {
-                    if let Some((status, view)) = status.zip(self.views.get_mut(&network)) {
-                        view.status_at = height;
-                        self.progress.statuses.insert(network, Some(status));
-                    }
-                    if decision.is_some() {
-                        (self.progress.decision, self.decided_at) = (decision, height);
-                    }
-                }
-                Err(error) => {
-                    // The home ledger's clock decides, and it can be ahead of this machine's.
-                    self.progress.is_expired |= error.detail() == Some(Detail::IntentExpired);
-                    self.failure = Some(error);
-                }
-            }
-        }
-        has_progressed
-    }
-
-    async fn perform(&self, task: &Task) -> Result<Effect, LinkedError> {
+    /// Sends a step. `is_first` means that no ledger knows the intent yet.
+    async fn perform(&self, task: &Task, decided_at: Height, is_first: bool) -> Result<Effect, LinkedError> {
         let (intent, home) = (self.signed.intent.clone(), self.signed.intent.home);
         match task {
-            Task::Prepare(network) => self.prepare(*network).await,
+            Task::Prepare(network) => self.prepare(*network, is_first).await,
             Task::Decide(decision, sources) => {
                 let key = StatusRecord::key(self.id);
                 let prove = |source: &NetworkId| {
@@ -251,14 +330,14 @@ impl IntentRun<'_> {
                         },
                     )
                     .await?;
-                Ok(Effect(home, None, Some(decision), height))
+                Ok(Effect(None, Some(decision), height))
             }
             Task::Finish(network, decision) => {
                 let authority = if *network == home {
                     Authority::Home
                 } else {
                     Authority::Proof(
-                        self.prove(*network, home, &DecisionRecord::key(self.id), self.decided_at)
+                        self.prove(*network, home, &DecisionRecord::key(self.id), decided_at)
                             .await?,
                     )
                 };
@@ -273,14 +352,14 @@ impl IntentRun<'_> {
                         },
                     )
                     .await?;
-                Ok(Effect(*network, Some(IntentStatus::after(decision)), None, height))
+                Ok(Effect(Some(IntentStatus::after(decision)), None, height))
             }
         }
     }
 
     /// Prepares the intent on a ledger or, if the ledger will not, records its refusal.
-    async fn prepare(&self, network: NetworkId) -> Result<Effect, LinkedError> {
-        if self.progress.statuses.values().all(Option::is_none) {
+    async fn prepare(&self, network: NetworkId, is_first: bool) -> Result<Effect, LinkedError> {
+        if is_first {
             // A missing link would use up the intent and its signatures, although it can still be added.
             for (verifier, view) in &self.views {
                 view.links
@@ -295,7 +374,7 @@ impl IntentRun<'_> {
             (Step::Prepare(signed), IntentStatus::Prepared, None)
         };
         let error = match self.send(network, step).await {
-            Ok(height) => return Ok(Effect(network, Some(status), decision, height)),
+            Ok(height) => return Ok(Effect(Some(status), decision, height)),
             Err(error) => error,
         };
         let cause = error
@@ -307,7 +386,7 @@ impl IntentRun<'_> {
         let height = self
             .send(network, Step::Refuse(self.signed.clone(), code.clone()))
             .await?;
-        Ok(Effect(network, Some(IntentStatus::Refused(code)), None, height))
+        Ok(Effect(Some(IntentStatus::Refused(code)), None, height))
     }
 
     async fn prove(

@@ -82,7 +82,7 @@ impl Ledgers {
             .map_or_else(|| network.to_string(), |ledger| ledger.name)
     }
 
-    fn find(&self, network: NetworkId) -> Option<Ledger> {
+    pub(super) fn find(&self, network: NetworkId) -> Option<Ledger> {
         self.known
             .lock()
             .iter()

@@ -39,6 +39,7 @@ pub(crate) enum IntentCommand {
     /// List the intents that are in doubt on this ledger, with their locks.
     ///
     /// An intent is in doubt from when a ledger prepares it until someone relays the decision. `quipu relay` does that.
+    /// On a sharded development network, lists those of every shard, and exits with code 5 if one does not respond.
     List(show::List),
     /// End an intent whose home ledger is permanently lost.
     ///

@@ -1,15 +1,18 @@
 //! `relay`: finishes the intents that their clients have left in doubt, and keeps links up to date.
 
+mod search;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use quipu_client::linked::{Ledger, Ledgers, LinkedError, Phase};
+use quipu_client::linked::{Ledgers, LinkedError, Phase};
 use quipu_ledger::intent::{Decision, IntentId, SignedIntent};
 use serde_json::json;
 
+use self::search::{Outages, Search};
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -59,17 +62,21 @@ impl Relay {
         self.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
             let (given, mut reported) = (ledgers.known(), BTreeSet::new());
             let (mut first_seen, mut advanced_at) = (BTreeMap::new(), None::<Instant>);
+            let mut search = Search::default();
             loop {
                 let mut problems = Problems::default();
-                let open = find_open(ledgers, &given, &mut problems).await;
+                let open = search.run(ledgers).await;
+                for (network, error) in &search.failures {
+                    problems.add(error.clone(), given.iter().any(|given| given.network() == *network));
+                }
                 first_seen.retain(|id, _| open.contains_key(id));
                 let is_due = |(id, _): &(IntentId, SignedIntent)| {
                     first_seen.entry(*id).or_insert_with(Instant::now).elapsed() >= self.after || self.once
                 };
                 let due = Vec::from_iter(open.into_iter().filter(is_due));
-                finish(ledgers, &due, &mut problems, output).await?;
+                finish(ledgers, &search.down, &due, &mut problems, output).await?;
                 if advanced_at.is_none_or(|at| at.elapsed() >= LINK_INTERVAL) {
-                    advance_links(ledgers, &mut problems, output).await?;
+                    advance_links(ledgers, &search.down, &mut problems, output).await?;
                     advanced_at = Some(Instant::now());
                 }
                 for message in problems.messages.difference(&reported) {
@@ -77,7 +84,12 @@ impl Relay {
                 }
                 if self.once {
                     if due.is_empty() && problems.failure.is_none() {
-                        output.note("no intent is in doubt");
+                        let scope = if search.failures.is_empty() {
+                            ""
+                        } else {
+                            " on the ledgers that responded"
+                        };
+                        output.note(format_args!("no intent is in doubt{scope}"));
                     }
                     return problems.failure.map_or(Ok(()), Err);
                 }
@@ -88,30 +100,22 @@ impl Relay {
     }
 }
 
-/// The intents in doubt on the given ledgers, and on those that they are linked to.
-async fn find_open(ledgers: &Ledgers, given: &[Ledger], problems: &mut Problems) -> BTreeMap<IntentId, SignedIntent> {
-    // A ledger that does not respond is reported below.
-    join_all(given.iter().map(|ledger| ledgers.add_linked(ledger))).await;
-    let (known, mut open) = (ledgers.known(), BTreeMap::new());
-    for (ledger, found) in known.iter().zip(join_all(known.iter().map(Ledger::open_intents)).await) {
-        match found {
-            Ok(found) => open.extend(found.into_iter().map(|(signed, _)| (signed.intent.id(), signed))),
-            Err(error) => problems.add(error, given.iter().any(|given| given.network() == ledger.network())),
-        }
-    }
-    open
-}
-
 /// Relays each intent, and prints a line for each one that has ended.
 async fn finish(
     ledgers: &Ledgers,
+    down: &Outages,
     due: &[(IntentId, SignedIntent)],
     problems: &mut Problems,
     output: Output,
 ) -> Result<(), CliError> {
+    // `--timeout` is that of one request, and a step takes three: a read, a proof and the transaction.
+    let timeout = ledgers.first().timeout;
+    let timeout = timeout.saturating_mul(3).min(READ_TIMEOUT).max(timeout);
     let relay = async |(id, signed): &(IntentId, SignedIntent)| {
         let mut run = ledgers.relay(signed);
-        run.run(Phase::Finished, ledgers.first().timeout).await?;
+        down.iter()
+            .for_each(|(network, cause)| run.skip(*network, cause.clone()));
+        run.run(Phase::Finished, timeout).await?;
         Ok((*id, run.progress().decision.map(Decision::name)))
     };
     let mut results = stream::iter(due).map(relay).buffer_unordered(CONCURRENCY);
@@ -126,15 +130,21 @@ async fn finish(
     }
     if let Some(failure) = problems.failure.as_mut().filter(|failure| failure.code == "in_doubt") {
         *failure = CliError::new(ExitKind::Unavailable, "in_doubt", &failure.message).hint(
-            "its keys stay locked until every ledger of the intent responds; `quipu intent show` shows which does not",
+            "`quipu intent show` shows where its keys are still locked; run the relay again once all its ledgers respond",
         );
     }
     Ok(())
 }
 
 /// Advances every link between two known ledgers, so that none goes on trusting voters that have left.
-async fn advance_links(ledgers: &Ledgers, problems: &mut Problems, output: Output) -> Result<(), CliError> {
-    let known = ledgers.known();
+async fn advance_links(
+    ledgers: &Ledgers,
+    down: &Outages,
+    problems: &mut Problems,
+    output: Output,
+) -> Result<(), CliError> {
+    let mut known = ledgers.known();
+    known.retain(|ledger| !down.contains_key(&ledger.network()));
     let pairs = known.iter().flat_map(|from| known.iter().map(move |to| (from, to)));
     let pairs = Vec::from_iter(pairs.filter(|(from, to)| from.network() != to.network()));
     let results = join_all(pairs.iter().map(|(from, to)| from.advance_link(to))).await;

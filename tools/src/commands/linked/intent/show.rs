@@ -1,9 +1,12 @@
 //! `intent show`, `list` and `sign`: what an intent does, and how far it has come.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesOrdered;
 use quipu_client::linked::{Ledger, Ledgers};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::display::escape_inline;
@@ -15,10 +18,12 @@ use serde_json::{Value, json};
 
 use super::file;
 use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::devnet::shards::shard_dirs;
 use crate::error::{CliError, ExitKind, time_text};
 use crate::output::Output;
 use crate::output::format::{bytes_json, with_fields};
 use crate::output::intents::{intent_json, intent_lines};
+use crate::rpc::shards::{Rings, with_shard};
 use crate::session::ledgers::LedgerArgs;
 use crate::session::{READ_TIMEOUT, signing_key};
 
@@ -144,41 +149,29 @@ struct Found {
 
 impl Found {
     async fn read(ledgers: &Ledgers, id: IntentId, mut signed: Option<SignedIntent>) -> Result<Self, CliError> {
-        let (mut home, mut networks) = (signed.as_ref().map(|signed| signed.intent.home), Vec::new());
-        if home.is_none() {
-            ledgers.add_linked(ledgers.first()).await?;
-            for ledger in ledgers.known() {
-                let Ok((status, decision)) = tokio::try_join!(ledger.intent_status(id), ledger.decision(id)) else {
-                    continue;
-                };
-                home = decision
-                    .map(|_| ledger.network())
-                    .or(status.as_ref().map(|record| record.home));
-                if status.is_some() {
+        let mut networks = Vec::new();
+        let home = match &signed {
+            Some(signed) => signed.intent.home,
+            None => {
+                let (ledger, home, has_status) = locate(ledgers, id).await?;
+                if has_status {
                     networks.push(ledger.network());
                     signed = find_open(&ledger, id).await?;
                 }
-                if home.is_some() {
-                    break;
-                }
+                home
             }
-        }
-        let home = home.ok_or_else(|| {
-            let text = format!("no ledger that responded has a record of intent {id}");
-            CliError::new(ExitKind::NotFound, "not_found", text)
-                .hint("an intent that was never sent is only in its file")
-        })?;
+        };
         let decided = async { ledgers.get(home).await?.decision(id).await }
             .await
             .ok()
             .flatten();
         networks.extend(signed.iter().flat_map(|signed| signed.intent.ledgers()));
         networks.extend(decided.iter().flat_map(|record| &record.ledgers));
-        let mut statuses = BTreeMap::new();
-        for network in std::collections::BTreeSet::from_iter(networks) {
+        let read = async |network| {
             let record = async { ledgers.get(network).await?.intent_status(id).await }.await;
-            statuses.insert(network, record.ok().map(|record| record.map(|record| record.status)));
-        }
+            (network, record.ok().map(|record| record.map(|record| record.status)))
+        };
+        let statuses = BTreeMap::from_iter(join_all(BTreeSet::from_iter(networks).into_iter().map(read)).await);
         let decision = decided.map(|record| record.decision);
         Ok(Self {
             signed,
@@ -186,6 +179,25 @@ impl Found {
             statuses,
         })
     }
+}
+
+/// The first ledger with a record of the intent, the intent's home, and whether that ledger has a status of it.
+async fn locate(ledgers: &Ledgers, id: IntentId) -> Result<(Ledger, NetworkId, bool), CliError> {
+    let linked = ledgers.add_linked(ledgers.first()).await;
+    let read = async |ledger: Ledger| (tokio::try_join!(ledger.intent_status(id), ledger.decision(id)), ledger);
+    let responding = ledgers.known().into_iter().skip(usize::from(linked.is_err()));
+    let (mut reads, mut unread) = (FuturesOrdered::from_iter(responding.map(read)), String::new());
+    while let Some((records, ledger)) = reads.next().await {
+        match (records, ledger.network()) {
+            (Ok((Some(status), _)), _) => return Ok((ledger, status.home, true)),
+            (Ok((None, Some(_))), home) => return Ok((ledger, home, false)),
+            (Ok((None, None)), _) => {}
+            (Err(_), _) => unread += &format!("; '{}' could not be read", ledger.name),
+        }
+    }
+    linked?;
+    let text = format!("no ledger that responded has a record of intent {id}{unread}");
+    Err(CliError::new(ExitKind::NotFound, "not_found", text).hint("an intent that was never sent is only in its file"))
 }
 
 /// The intent with this id, if it is in doubt on `ledger`.
@@ -196,35 +208,64 @@ pub(super) async fn find_open(ledger: &Ledger, id: IntentId) -> Result<Option<Si
 
 impl List {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        LedgerArgs::from(self.identity.clone()).run(global, READ_TIMEOUT, async |ledgers| {
-            let own = ledgers.first();
-            let (open, ()) = tokio::try_join!(own.open_intents(), ledgers.add_linked(own))?;
-            let (mut intents, mut lines) = (Vec::new(), Vec::new());
-            for (SignedIntent { intent, .. }, height) in open {
-                let locks = locks_of(own, &intent).await?;
-                let (id, home, deadline) = (intent.id(), ledgers.name(intent.home), time_text(intent.deadline));
-                lines.push(format!(
-                    "{id}  home {home}  prepared in block {height}  deadline {deadline}"
-                ));
-                lines.extend(
-                    locks
-                        .iter()
-                        .map(|key| format!("  locks {} in {}", escape_inline(key.key()), key.namespace())),
-                );
-                let locks = locks
-                    .iter()
-                    .map(|key| json!({"namespace": key.namespace(), "key": bytes_json(key.key())}));
-                let fields = [("prepared", json!(height.to_string())), ("locks", locks.collect())];
-                intents.push(with_fields(intent_json(&intent), fields));
+        let shards = global.network.as_deref().map(shard_dirs).unwrap_or_default();
+        let opened = LedgerArgs::from(self.identity.clone()).with_ledgers(&shards);
+        opened.run(global, READ_TIMEOUT, async |ledgers| {
+            let (given, is_sharded) = (ledgers.known(), !shards.is_empty());
+            let (mut intents, mut lines, mut failure) = (Vec::new(), Vec::new(), None);
+            for listed in join_all(given.iter().map(|ledger| list_open(ledgers, ledger, is_sharded))).await {
+                match listed {
+                    Ok((json, text)) => {
+                        intents.extend(json);
+                        lines.extend(text);
+                    }
+                    Err(error) if is_sharded => failure = Some(error),
+                    Err(error) => return Err(error),
+                }
             }
-            let text = if lines.is_empty() {
-                "no intent is in doubt".to_owned()
-            } else {
-                lines.join("\n")
+            if !is_sharded && !output.is_json() {
+                let own = ledgers.first();
+                if let Some(name) = Rings::read(own, own.timeout).await?.shard_name(own) {
+                    output.note(format_args!(
+                        "'{name}' is one shard of several, and the others are not listed"
+                    ));
+                }
+            }
+            let text = match (lines.is_empty(), &failure) {
+                (true, None) => "no intent is in doubt".to_owned(),
+                (true, Some(_)) => "no intent is in doubt on the shards that responded".to_owned(),
+                (false, _) => lines.join("\n"),
             };
-            output.data(&json!({"intents": intents}), text)
+            output.data(&json!({"intents": intents}), text)?;
+            failure.map_or(Ok(()), Err)
         })
     }
+}
+
+/// The JSON objects and the text lines of the intents that are in doubt on `own`.
+async fn list_open(ledgers: &Ledgers, own: &Ledger, names_shard: bool) -> Result<(Vec<Value>, Vec<String>), CliError> {
+    let (open, ()) = tokio::try_join!(own.open_intents(), ledgers.add_linked(own))?;
+    let shard = names_shard.then_some(own.name.as_str());
+    let place = shard.map(|name| format!(" of {name}")).unwrap_or_default();
+    let (mut intents, mut lines) = (Vec::new(), Vec::new());
+    for (SignedIntent { intent, .. }, height) in open {
+        let locks = locks_of(own, &intent).await?;
+        let (id, home, deadline) = (intent.id(), ledgers.name(intent.home), time_text(intent.deadline));
+        lines.push(format!(
+            "{id}  home {home}  prepared in block {height}{place}  deadline {deadline}"
+        ));
+        lines.extend(
+            locks
+                .iter()
+                .map(|key| format!("  locks {} in {}", escape_inline(key.key()), key.namespace())),
+        );
+        let locks = locks
+            .iter()
+            .map(|key| json!({"namespace": key.namespace(), "key": bytes_json(key.key())}));
+        let fields = [("prepared", json!(height.to_string())), ("locks", locks.collect())];
+        intents.push(with_shard(with_fields(intent_json(&intent), fields), shard));
+    }
+    Ok((intents, lines))
 }
 
 async fn locks_of(ledger: &Ledger, intent: &Intent) -> Result<Vec<StateKey>, CliError> {
