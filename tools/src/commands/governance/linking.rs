@@ -60,9 +60,19 @@ pub(crate) async fn describe(
         name: Name::new(name.as_str()).map_err(|error| CliError::usage(format!("'{name}': {error}")))?,
         genesis: genesis.unwrap_or_default(),
         nodes,
-        urls: urls.iter().take(MAX_NODES).cloned().collect(),
+        urls: checked_urls(urls)?,
     };
     Ok((Link::to(&block), contact))
+}
+
+fn checked_urls(urls: &[String]) -> Result<Vec<String>, CliError> {
+    let error = || {
+        CliError::usage(format!(
+            "a link has at most {MAX_NODES} URLs, but {} were given",
+            urls.len()
+        ))
+    };
+    (urls.len() <= MAX_NODES).then(|| urls.to_vec()).ok_or_else(error)
 }
 
 async fn certified_membership(session: &Session, ledger: &Ledger, output: Output) -> Result<Block, CliError> {
@@ -130,7 +140,7 @@ pub(crate) async fn plan_ring(
     for network in members {
         let ledger = ledgers.get(*network).await?;
         let (contacts, current) = tokio::try_join!(ledger.contacts(), ledger.ring(namespace))?;
-        for (network, contact) in &contacts {
+        for (network, contact) in contacts.iter().filter(|(_, contact)| !contact.urls.is_empty()) {
             urls.entry(*network).or_insert_with(|| contact.urls.clone());
         }
         let policy = ledger.governance().await?.policy(namespace);
@@ -185,6 +195,24 @@ pub(crate) async fn plan_ring(
     // A new shard comes first, so that no ring ever names a ledger that knows nothing of it.
     plan.sort_by_key(|(_, actions)| !matches!(actions.last(), Some(GovernanceAction::Shard(..))));
     Ok(plan)
+}
+
+/// Adds to `plan` what gives the existing links of its ledgers the URLs that the user has named. [`plan_ring`] leaves
+/// those links alone, and nothing else in them changes here.
+pub(crate) async fn plan_urls(plan: &mut ActionPlan, named: &Urls) -> Result<(), CliError> {
+    for (ledger, actions) in plan.iter_mut().filter(|_| !named.is_empty()) {
+        for (network, mut contact) in ledger.contacts().await? {
+            if let Some(urls) = named
+                .get(&network)
+                .filter(|urls| !urls.iter().all(|url| contact.urls.contains(url)))
+                && let Some(link) = ledger.link(network).await?
+            {
+                contact.urls = checked_urls(urls)?;
+                actions.insert(0, GovernanceAction::Link(link, Box::new(contact)));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Fails if `ledger` cannot take `ring`. `policies` are those that the namespace has on the ledgers so far.

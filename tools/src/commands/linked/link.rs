@@ -32,6 +32,7 @@ pub(crate) enum LinkCommand {
     /// Reads the other ledger's voters, verifies them from its genesis, and asks this ledger's administrators to trust
     /// them. Includes the upgrade to protocol level 2. Intents need a link in each direction: run the command on both
     /// ledgers, or pass --both. Repeat it to update a link's addresses, or to approve it again after a forced recovery.
+    /// A link keeps its name and its URLs, unless options change them.
     Add(Add),
     /// List this ledger's links.
     ///
@@ -50,13 +51,17 @@ pub(crate) struct Add {
     /// The other ledger: its genesis file, from a trusted source, or a directory of `network up`.
     #[arg(value_name = "DIR|FILE")]
     other: PathBuf,
-    /// What commands call the other ledger (default: the name in its genesis, or that of a development network's
-    /// directory).
+    /// What commands call the other ledger (default: the link's current name, or else the name in its genesis, or that
+    /// of a development network's directory).
     #[arg(long)]
     name: Option<String>,
-    /// A base URL of the other ledger's HTTP API, for the Python and TypeScript clients. Can be repeated.
+    /// A base URL of the other ledger's HTTP API, for the Python and TypeScript clients. Can be repeated. These
+    /// replace the URLs that the link has.
     #[arg(long = "url", value_name = "URL", value_parser = read_url)]
     urls: Vec<String>,
+    /// Remove the link's URLs.
+    #[arg(long, conflicts_with = "urls")]
+    no_urls: bool,
     /// Also link this ledger to the other one, with the approval of that ledger's administrators.
     #[arg(long)]
     both: bool,
@@ -115,10 +120,7 @@ impl Add {
         let network = genesis_of(&global.for_ledger(&self.other))?.network_id();
         let opened = self.ledgers.clone().with_ledgers(std::slice::from_ref(&self.other));
         let dirs = opened.paths(global);
-        let mut urls = http_urls(&dirs);
-        if !self.urls.is_empty() {
-            urls.insert(network, self.urls.clone());
-        }
+        let development_urls = http_urls(&dirs);
         opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
             let (own, mut other) = (ledgers.first(), ledgers.get(network).await?);
             if network == own.network() {
@@ -131,8 +133,19 @@ impl Add {
                 .into_iter()
                 .take(if self.both { 2 } else { 1 })
             {
-                let wanted = describe(to, urls.get(&to.network()).map_or(&[], Vec::as_slice), global, output).await?;
                 let (contacts, link) = tokio::try_join!(from.contacts(), from.link(to.network()))?;
+                let current = contacts.iter().find(|(linked, _)| *linked == to.network());
+                // The options describe the other ledger, so they do not apply to the link back.
+                let (mut to, has_options) = (to.clone(), to.network() == network);
+                if let Some((_, current)) = current.filter(|_| !has_options || self.name.is_none()) {
+                    to.name = current.name.to_string();
+                }
+                let urls = match current {
+                    _ if has_options && (self.no_urls || !self.urls.is_empty()) => Some(&self.urls),
+                    Some((_, current)) => Some(&current.urls),
+                    None => development_urls.get(&to.network()),
+                };
+                let wanted = describe(&to, urls.map_or(&[], Vec::as_slice), global, output).await?;
                 require_free_name(from, &contacts, &wanted)?;
                 if link.as_ref() != Some(&wanted.0) || contacts.iter().all(|(_, contact)| *contact != wanted.1) {
                     plan.push((from.clone(), vec![GovernanceAction::Link(wanted.0, Box::new(wanted.1))]));

@@ -21,7 +21,7 @@ use crate::args::GlobalArgs;
 use crate::commands::devnet::shards::{http_urls, is_running, shard_dir, shard_dirs};
 use crate::commands::devnet::start_shard;
 use crate::commands::governance::agreement;
-use crate::commands::governance::linking::plan_ring;
+use crate::commands::governance::linking::{Urls, plan_ring, plan_urls};
 use crate::commands::governance::reconfigure::{ActionArgs, Inheritance};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -162,13 +162,14 @@ impl RingArgs {
         }
         let mut dirs = self.target.ledgers.clone().with_ledgers(given).paths(global);
         dirs.extend(global.network.iter().flat_map(|root| shard_dirs(root)));
-        let mut urls = http_urls(&dirs);
+        let (mut urls, mut named) = (http_urls(&dirs), Urls::new());
         for (name, url) in &self.urls {
-            urls.entry(find_ledger(ledgers, name).await?.network())
-                .or_default()
-                .push(url.clone());
+            let network = find_ledger(ledgers, name).await?.network();
+            urls.entry(network).or_default().push(url.clone());
+            named.entry(network).or_default().push(url.clone());
         }
-        let plan = plan_ring((ledgers, members), (&self.target.namespace, ring), urls, global, output).await?;
+        let mut plan = plan_ring((ledgers, members), (&self.target.namespace, ring), urls, global, output).await?;
+        plan_urls(&mut plan, &named).await?;
         let requested = self.approval.request(plan, &dirs, global, output).await?;
         let is_written = self.approval.is_offline() && !requested.json.is_empty();
         if is_written {
