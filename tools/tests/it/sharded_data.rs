@@ -289,10 +289,6 @@ fn writes_that_cannot_be_routed(net: &Sharded) {
     let long = "k".repeat(1023);
     assert_has(&net.fails(2, &format!("tx put {long} 1")).1, "1022");
 
-    assert_has(
-        &net.fails(2, "tx import fill.ndjson --key k --save import.tx").1,
-        "sharded",
-    );
     net.write_records(
         "long.ndjson",
         [("short".to_owned(), String::new()), (long, String::new())],

@@ -7,6 +7,7 @@ pub(crate) mod apply;
 mod delete;
 mod delivery;
 pub(crate) mod import;
+mod journal;
 mod key_order;
 mod pipeline;
 mod put;

@@ -5,14 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::Client;
-use quipu_client::linked::{Backoff, Ledger, Shards};
+use quipu_client::linked::{Backoff, Ledger, LinkedError, Shards};
 use quipu_client::protocol::{Consistency, TransactionStatus};
-use quipu_crypto::id::NetworkId;
+use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
+use quipu_ledger::result::Outcome;
+use quipu_ledger::shard::Bucket;
 use quipu_ledger::transaction::SignedTransaction;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 
+use super::journal::{Journal, Saved};
+use super::submit::current_executed_height;
 use super::wait::keep_highest;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
@@ -27,7 +31,8 @@ use crate::session::Session;
 pub(super) struct Finished {
     pub(super) status: FinalStatus,
     pub(super) detail: Option<Detail>,
-    /// Whether it was refused only because the ledger already holds what it writes.
+    /// Whether it was refused only because the ledger already holds what it writes or, on a shard, was applied by an
+    /// earlier run.
     pub(super) is_repeat: bool,
     /// The intent at whose lock it has failed.
     pub(super) holder: LockHolder,
@@ -39,10 +44,27 @@ pub(super) struct ShardRouter {
     global: GlobalArgs,
     output: Output,
     lifetime: Option<Duration>,
-    /// The shards that have been used. Each has its own maximum lifetime and its own time.
-    signers: Mutex<BTreeMap<NetworkId, Arc<(Ledger, TransactionSigner)>>>,
+    journal: Option<Journal>,
+    /// The shards that have been needed. Each is contacted on its own, so that none waits for another.
+    targets: Mutex<BTreeMap<NetworkId, Arc<Connection>>>,
+    /// The shards that have stopped responding. They get no further records.
+    down: Mutex<BTreeMap<NetworkId, CliError>>,
+    /// The buckets with a record whose outcome is unknown. No later record may overtake that one.
+    stalled: Mutex<BTreeMap<Bucket, CliError>>,
     /// The executed transaction with the highest position in the chain of each shard.
     highest: Mutex<BTreeMap<NetworkId, Option<TransactionStatus>>>,
+}
+
+/// The result of the first contact with a shard.
+type Connection = OnceCell<Result<Arc<Target>, CliError>>;
+
+/// A shard that has responded.
+struct Target {
+    ledger: Ledger,
+    /// Each shard has its own maximum lifetime and its own time.
+    signer: TransactionSigner,
+    /// Transactions at or below this height were executed before this run.
+    start_height: Height,
 }
 
 /// Sends a transaction until its status is final, and finds out why a policy refused it. With a `signer`, it waits for
@@ -74,67 +96,159 @@ pub(super) async fn finish(
 
 impl ShardRouter {
     /// `lifetime` is the value of `--expires-in`.
-    pub(super) fn new(shards: Shards, global: &GlobalArgs, output: Output, lifetime: Option<Duration>) -> Self {
+    pub(super) fn new(
+        shards: Shards,
+        global: &GlobalArgs,
+        output: Output,
+        lifetime: Option<Duration>,
+        journal: Option<Journal>,
+    ) -> Self {
         Self {
             shards,
             global: global.clone(),
             output,
             lifetime,
-            signers: Mutex::default(),
+            journal,
+            targets: Mutex::default(),
+            down: Mutex::default(),
+            stalled: Mutex::default(),
             highest: Mutex::default(),
         }
     }
 
     /// The shards to which anything was sent, each with the highest transaction that it executed.
     pub(super) async fn used(&self) -> Vec<(Ledger, Option<TransactionStatus>)> {
-        let (signers, highest) = (self.signers.lock().await, self.highest.lock().await);
-        let used = signers
-            .iter()
-            .map(|(network, used)| (used.0.clone(), highest.get(network).copied().flatten()));
-        let mut used = Vec::from_iter(used);
+        let (targets, highest) = (self.targets.lock().await, self.highest.lock().await);
+        let mut used = Vec::from_iter(targets.iter().filter_map(|(network, target)| {
+            Some((
+                target.get()?.as_ref().ok()?.ledger.clone(),
+                highest.get(network).copied().flatten(),
+            ))
+        }));
         used.sort_by(|(left, _), (right, _)| left.name.cmp(&right.name));
         used
     }
 
-    /// Like [`finish`], for operations on one plain key. They are signed again only after a receipt shows a failure,
-    /// so at most one of their transactions is applied.
-    pub(super) async fn finish(&self, operations: &[Operation], timeout: Duration) -> Result<Finished, CliError> {
-        let (key, mut backoff) = (
-            operations.first().map(Operation::key).unwrap_or_default(),
-            Backoff::new(timeout),
-        );
+    /// Whether the journal says that an earlier run has applied the record with this number.
+    pub(super) fn was_applied(&self, record: u64) -> bool {
+        self.saved(record) == Some(&Saved::Applied)
+    }
+
+    fn saved(&self, record: u64) -> Option<&Saved> {
+        self.journal.as_ref()?.saved(record)
+    }
+
+    /// Like [`finish`], for a record's operations on one plain key. They are signed again only after a receipt shows a
+    /// failure, so at most one of their transactions is applied. After an error, later records of the key fail too.
+    pub(super) async fn finish(
+        &self,
+        record: u64,
+        operations: &[Operation],
+        timeout: Duration,
+    ) -> Result<Finished, CliError> {
+        let key = operations.first().map(Operation::key).unwrap_or_default();
+        let bucket = Bucket::of(key);
+        if let Some(failure) = self.stalled.lock().await.get(&bucket) {
+            return Err(failure.clone());
+        }
+        let result = self.deliver(record, key, operations, timeout).await;
+        if let Err(failure) = &result {
+            self.stalled.lock().await.insert(bucket, failure.clone());
+        }
+        result
+    }
+
+    async fn deliver(
+        &self,
+        record: u64,
+        key: &[u8],
+        operations: &[Operation],
+        timeout: Duration,
+    ) -> Result<Finished, CliError> {
+        let mut backoff = Backoff::new(timeout);
+        let mut saved = match self.saved(record) {
+            Some(Saved::Attempted(attempt)) => Some(attempt),
+            _ => None,
+        };
         loop {
-            let Ok([(network, stored)]) = <[_; 1]>::try_from(self.shards.split(operations)?) else {
+            let Ok([(routed, stored)]) = <[_; 1]>::try_from(self.shards.split(operations)?) else {
                 return Err(CliError::general("internal", "the keys of a record span shards"));
             };
-            let used = self.signer(network).await?;
-            let (ledger, signer) = used.as_ref();
-            let transaction = signer.sign(stored, Vec::new())?;
-            let mut finished = finish(&ledger.client, &transaction, Some(signer), timeout, true).await?;
+            let (network, is_new) = (saved.map_or(routed, |attempt| attempt.network), saved.is_none());
+            let target = self.target(network).await?;
+            let (ledger, signer) = (&target.ledger, &target.signer);
+            let transaction = match saved.take() {
+                Some(attempt) => attempt.sign(stored, &ledger.key)?,
+                None => signer.sign(stored, Vec::new())?,
+            };
+            if let Some(journal) = self.journal.as_ref().filter(|_| is_new) {
+                journal.add_attempt(record, &transaction).await?;
+            }
+            let mut finished = match finish(&ledger.client, &transaction, Some(signer), timeout, is_new).await {
+                Ok(finished) => finished,
+                Err(failure) => {
+                    return Err(self
+                        .down
+                        .lock()
+                        .await
+                        .entry(network)
+                        .or_insert(on_shard(ledger, failure))
+                        .clone());
+                }
+            };
             let FinalStatus::Executed(status) = &mut finished.status else {
                 return Ok(finished);
             };
-            if finished.detail != Some(Detail::WrongShard)
-                || !is_proven_failure(&ledger.client, status, &mut finished.detail, timeout).await
+            if finished.detail == Some(Detail::WrongShard)
+                && is_proven_failure(&ledger.client, status, &mut finished.detail, timeout).await
             {
-                keep_highest(self.highest.lock().await.entry(network).or_default(), *status);
-                return Ok(finished);
+                // A saved attempt can be for a shard that the routes have left behind already.
+                if network == routed {
+                    self.shards.correct(&mut backoff).await?;
+                }
+                // A read waits until a shard serves the bucket, without adding failed transactions to a chain.
+                self.shards.get(key, None, Consistency::Linearizable).await?;
+                continue;
             }
-            self.shards.correct(&mut backoff).await?;
-            // A read waits until a shard serves the bucket, without adding failed transactions to a chain.
-            self.shards.get(key, None, Consistency::Linearizable).await?;
+            if finished.detail == Some(Detail::WrongShard) && self.journal.is_some() {
+                // A resumed import may get the receipt and send the record again, so its outcome is not final.
+                return Err(LinkedError::NotCertified(ledger.name.clone()).into());
+            }
+            keep_highest(self.highest.lock().await.entry(network).or_default(), *status);
+            let is_applied = status.outcome == Outcome::Applied;
+            finished.is_repeat |= is_applied && !is_new && status.version.height <= target.start_height;
+            if let Some(journal) = self.journal.as_ref().filter(|_| is_applied || finished.is_repeat) {
+                journal.add_applied(record)?;
+            }
+            return Ok(finished);
         }
     }
 
-    async fn signer(&self, network: NetworkId) -> Result<Arc<(Ledger, TransactionSigner)>, CliError> {
-        let mut signers = self.signers.lock().await;
-        if let Some(known) = signers.get(&network) {
-            return Ok(Arc::clone(known));
+    /// Fails if the shard does not respond, so that nothing is signed that would expire while it is down.
+    async fn target(&self, network: NetworkId) -> Result<Arc<Target>, CliError> {
+        if let Some(failure) = self.down.lock().await.get(&network) {
+            return Err(failure.clone());
         }
+        let connection = Arc::clone(self.targets.lock().await.entry(network).or_default());
+        connection.get_or_init(|| Box::pin(self.connect(network))).await.clone()
+    }
+
+    async fn connect(&self, network: NetworkId) -> Result<Arc<Target>, CliError> {
         let ledger = self.shards.ledgers().get(network).await?;
         let session = Session::of_ledger(&ledger, &self.global);
+        let start_height = current_executed_height(&session, self.global.timeout).await;
+        let start_height = start_height.map_err(|failure| on_shard(&ledger, failure))?;
         let mut signer = TransactionSigner::new(&session, self.lifetime);
         signer.follow_time_and_lifetime(&session, self.output).await;
-        Ok(Arc::clone(signers.entry(network).or_insert(Arc::new((ledger, signer)))))
+        Ok(Arc::new(Target {
+            ledger,
+            signer,
+            start_height,
+        }))
     }
+}
+
+fn on_shard(ledger: &Ledger, failure: CliError) -> CliError {
+    let message = format!("shard '{}': {}", ledger.name, failure.message);
+    CliError { message, ..failure }
 }

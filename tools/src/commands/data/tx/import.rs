@@ -1,7 +1,8 @@
 //! `tx import`: one signed transaction for each record of a file. Records with the same key are sent in file order.
 //!
 //! The whole input is checked before anything is sent. The `--save` file holds a transaction for each record from the
-//! first on, so `--resume` continues an interrupted import without signing a record twice.
+//! first on, so `--resume` continues an interrupted import without signing a record twice. For a sharded namespace it
+//! is a [`Journal`] instead.
 
 mod claiming;
 pub(crate) mod entries;
@@ -14,6 +15,9 @@ use std::time::Duration;
 use clap::Args;
 use quipu_client::linked::Shards;
 use quipu_client::protocol::Consistency;
+use quipu_crypto::hash::{Context, Hash};
+use quipu_crypto::key::PublicKey;
+use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Owner, Policy};
 use quipu_ledger::transaction::SignedTransaction;
@@ -22,6 +26,7 @@ use self::claiming::Claiming;
 use self::entries::ImportEntries;
 use self::survey::ImportReport;
 use super::delivery::ShardRouter;
+use super::journal::{Journal, Subject};
 use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter};
 use super::signed_file::{SignedFileReader, SignedFileWriter};
 use super::submit::current_executed_height;
@@ -63,6 +68,7 @@ pub(crate) struct Import {
     #[command(flatten)]
     claims: ClaimArgs,
     /// Save the signed transactions to this file; each is on disk before it is sent. `tx submit` can resend them.
+    /// For a sharded namespace, the file is a journal that only --resume reads.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Resume an interrupted import. Use the same input, options and --save file.
@@ -112,14 +118,22 @@ impl Import {
                 Ok(shards) => (policy.map_err(CliError::from), shards),
                 Err(failure) => (policy.map_err(CliError::from).and(Err(failure)), None),
             };
-            let router = shards
-                .map(|shards| self.router(shards, global, output, &input, &report))
-                .transpose()?;
+            if shards.is_some() {
+                report.check_sharded_sizes(&input)?;
+            }
             let owner = match &policy {
                 Ok(policy) => self.check_policy(*policy, &session, &input, &report, timeout).await?,
                 Err(_) => None,
             };
-            let (save, saved_count) = self.open_save_file(&session)?;
+            let router = shards
+                .map(|shards| self.router(shards, global, output, &input, &report))
+                .transpose()?;
+            let is_sharded = router.is_some() || policy.is_err() && self.save.as_deref().is_some_and(Journal::is_at);
+            let (save, saved_count) = if is_sharded {
+                (None, 0)
+            } else {
+                self.open_save_file(&session)?
+            };
             let source = self.source(&input, &session, saved_count)?;
             let source: Source = match (policy, owner) {
                 // This ends like any other import that cannot reach the network: with totals, and ready to be resumed.
@@ -160,14 +174,14 @@ impl Import {
         )?;
         self.wait.note_unverified(output);
         result.map_err(|failure| match certification {
-            Certifications::Ledger(_) => self.add_resume_hint(failure),
-            Certifications::Shards(_) => add_repeat_hint(failure),
+            Certifications::Shards(_) if self.save.is_none() => self.add_resume_hint(add_repeat_hint(failure)),
+            _ => self.add_resume_hint(failure),
         })?;
         certification.check()?;
         summary.check()
     }
 
-    /// The router for a sharded namespace. Fails if the options or the input rule that out.
+    /// The router for a sharded namespace, with the `--save` file as its journal.
     fn router(
         &self,
         shards: Shards,
@@ -176,17 +190,32 @@ impl Import {
         input: &RecordInput,
         report: &ImportReport,
     ) -> Result<Arc<ShardRouter>, CliError> {
-        if self.save.is_some() {
-            // A saved transaction is valid on one shard only, and its key may have moved by the time it is sent again.
-            let text = format!(
-                "--save and --resume cannot be used, because namespace '{}' is sharded",
-                self.namespace
-            );
-            return Err(CliError::usage(text)
-                .hint("nothing was sent; omit them, and repeat an interrupted import from the start"));
-        }
-        report.check_sharded_sizes(input)?;
-        Ok(Arc::new(ShardRouter::new(shards, global, output, self.expires_in)))
+        let open = |path: &PathBuf| {
+            let subject = Subject {
+                shards: shards.ring().all_ledgers().collect(),
+                digest: self.digest(input, shards.ledgers().first().key.public())?,
+                records: report.records,
+            };
+            // Waiting for a certificate needs each shard's last transaction.
+            Journal::open(path, &subject, self.resume, self.wait.is_certified())
+        };
+        let journal = self.save.as_ref().map(open).transpose()?;
+        Ok(Arc::new(ShardRouter::new(
+            shards,
+            global,
+            output,
+            self.expires_in,
+            journal,
+        )))
+    }
+
+    /// A hash of the sender and of the operations of all records.
+    fn digest(&self, input: &RecordInput, sender: PublicKey) -> Result<Hash, CliError> {
+        let hash = |bytes: Vec<u8>| Hash::of(Context::ArchiveChecksum, &[&bytes]);
+        self.entries(input)?
+            .try_fold(hash(codec::encode(&sender)), |digest, entry| {
+                Ok(hash(codec::encode(&(digest, entry?.into_operations(&self.namespace)))))
+            })
     }
 
     /// Fails if the namespace's policy rules the input out. For an owned namespace, returns the owner of new keys.

@@ -6,6 +6,8 @@
 //!
 //! So does a record of an import whose key stays locked. A resumed import sends that record again, so no later record
 //! with its key may be applied before.
+//!
+//! In a sharded namespace, a shard that does not respond holds back only its own records, and the run fails at its end.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,7 +95,7 @@ pub(super) struct BulkSubmitter {
     pub(super) signer: Arc<TransactionSigner>,
     /// Whether a transaction that fails at a lock is replaced by a new one.
     pub(super) waits_for_locks: bool,
-    /// For a sharded namespace. It signs each transaction when it is sent, so none is saved.
+    /// For a sharded namespace. It signs each transaction when it is sent, and has its own save file.
     pub(super) router: Option<Arc<ShardRouter>>,
     pub(super) save: Option<SignedFileWriter>,
     /// Transactions executed at or below this height were executed before this run.
@@ -121,6 +123,8 @@ struct BulkRun<'d> {
     in_flight: JoinSet<(Ticket, LabelledTransaction, Result<Finished, CliError>)>,
     summary: BulkSummary,
     failure: Option<CliError>,
+    /// Why a shard did not take a record.
+    shard_failure: Option<CliError>,
 }
 
 impl BulkSubmitter {
@@ -146,9 +150,10 @@ impl BulkSubmitter {
             in_flight: JoinSet::new(),
             summary: BulkSummary::default(),
             failure: None,
+            shard_failure: None,
         };
         run.drive(&mut incoming).await;
-        let (mut summary, failure) = (run.summary, run.failure);
+        let (mut summary, failure) = (run.summary, run.failure.or(run.shard_failure));
         drop(incoming);
         let _ended = reader.await;
         summary.seconds = started.elapsed().as_secs_f64();
@@ -224,13 +229,20 @@ impl BulkRun<'_> {
             let (client, timeout) = (self.submitter.client.clone(), self.submitter.timeout);
             let signer = Some(Arc::clone(&self.submitter.signer)).filter(|_| self.submitter.waits_for_locks);
             let router = self.submitter.router.clone();
+            // Tickets count the source's items from 0, so they number the records.
+            if router.as_ref().is_some_and(|router| router.was_applied(ticket)) {
+                self.summary.already_executed = self.summary.already_executed.saturating_add(1);
+                self.order.done(ticket);
+                self.submitter.progress.advance(1);
+                continue;
+            }
             self.in_flight.spawn(async move {
                 let final_status = match (&item.content, router) {
                     (BulkPayload::Signed(signed), _) => {
                         finish(&client, signed, signer.as_deref(), timeout, is_new).await
                     }
                     (BulkPayload::Unsigned(operations), Some(router)) => {
-                        Box::pin(router.finish(operations, timeout)).await
+                        Box::pin(router.finish(ticket, operations, timeout)).await
                     }
                     (BulkPayload::Unsigned(_), None) => {
                         Err(CliError::general("internal", "a transaction was not signed"))
@@ -268,7 +280,12 @@ impl BulkRun<'_> {
             }
             Err(failure) => {
                 self.summary.unresolved = self.summary.unresolved.saturating_add(1);
-                self.failure.get_or_insert(failure);
+                if self.submitter.router.is_some() && failure.exit == ExitKind::Unavailable {
+                    self.shard_failure.get_or_insert(failure);
+                    self.order.done(ticket);
+                } else {
+                    self.failure.get_or_insert(failure);
+                }
             }
         }
     }

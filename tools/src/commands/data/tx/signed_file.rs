@@ -16,7 +16,7 @@ use quipu_ledger::transaction::SignedTransaction;
 use crate::error::CliError;
 
 /// First word of the header line.
-const MAGIC: &str = "quipu-transactions";
+pub(super) const MAGIC: &str = "quipu-transactions";
 /// The format version, the second word of the header line.
 const VERSION: &str = "1";
 /// Maximum line length in bytes: the decimal length, a space, two hex digits per byte, and the newline.
@@ -147,6 +147,13 @@ impl SignedFileReader {
                     path.display()
                 );
                 Err(CliError::general("wrong_network", text).hint("choose the network with --network"))
+            }
+            [super::journal::MAGIC, ..] => {
+                let text = format!(
+                    "{}: is the journal of an import into a sharded namespace",
+                    path.display()
+                );
+                Err(CliError::general("format", text).hint("repeat that `quipu tx import` with --resume"))
             }
             [MAGIC, version, ..] => {
                 let text = format!(
