@@ -24,6 +24,7 @@ mod records;
 mod replay;
 mod report;
 mod scratch;
+mod shards;
 mod side_data;
 mod snapshot;
 mod source;
@@ -48,6 +49,7 @@ pub use report::{
     VerifyProgress, VerifyReport,
 };
 pub(crate) use scratch::ScratchDir;
+pub use shards::{ShardAudit, ShardRecords};
 use snapshot::SnapshotCheck;
 pub use snapshot::SnapshotVerdict;
 use source::DecodedBlock;

@@ -158,6 +158,12 @@ impl Governance {
         self.links.is_linked
     }
 
+    /// Whether any namespace is spread over several ledgers.
+    #[must_use]
+    pub fn is_shard(&self) -> bool {
+        !self.links.sharded.is_empty()
+    }
+
     /// Whether `namespace` is spread over several ledgers.
     #[must_use]
     pub fn is_sharded(&self, namespace: &Namespace) -> bool {

@@ -9,8 +9,8 @@ from quipu_spark import open_tables
 QUERY = """
 SELECT namespace, asset, max_by(account, height) AS account, count(*) AS postings, sum(amount) AS balance
 FROM postings
-GROUP BY namespace, asset, account_id
-ORDER BY namespace, asset, account
+GROUP BY ledger, namespace, asset, account_id
+ORDER BY ledger, namespace, asset, account
 """
 
 with SparkSession.builder.appName("quipu balances").getOrCreate() as spark:

@@ -3,31 +3,31 @@ WITH
 totals AS (
     -- A balance has at most 38 digits, but a partial sum of postings can have more.
     SELECT
-        namespace, asset, account_id,
+        ledger, namespace, asset, account_id,
         CAST(CAST(sum(CAST(CAST(amount AS HUGEINT) AS BIGNUM)) AS TEXT) AS DECIMAL(38, 0)) AS total
     FROM postings
-    GROUP BY namespace, asset, account_id
+    GROUP BY ledger, namespace, asset, account_id
 ),
 open_holds AS (
-    SELECT namespace, asset, account_id, max(amount) AS amount
+    SELECT ledger, namespace, asset, account_id, max(amount) AS amount
     FROM holds
-    GROUP BY namespace, asset, account_id, hold_id
+    GROUP BY ledger, namespace, asset, account_id, hold_id
     HAVING bool_and(kind = 'hold')
 ),
 reserved AS (
-    SELECT namespace, asset, account_id, sum(amount) AS held
+    SELECT ledger, namespace, asset, account_id, sum(amount) AS held
     FROM open_holds
-    GROUP BY namespace, asset, account_id
+    GROUP BY ledger, namespace, asset, account_id
 ),
 -- The short name of an account depends on the membership, so the one that was used last is shown.
 names AS (
-    SELECT account_id, max_by(account, height) AS account
+    SELECT ledger, account_id, max_by(account, height) AS account
     FROM (
-        SELECT account_id, account, height FROM accounts
-        UNION ALL SELECT account_id, account, height FROM postings
-        UNION ALL SELECT account_id, account, height FROM holds
+        SELECT ledger, account_id, account, height FROM accounts
+        UNION ALL SELECT ledger, account_id, account, height FROM postings
+        UNION ALL SELECT ledger, account_id, account, height FROM holds
     ) AS uses
-    GROUP BY account_id
+    GROUP BY ledger, account_id
 )
 SELECT
     namespace,
@@ -37,10 +37,11 @@ SELECT
     coalesce(total, 0) - coalesce(held, 0) AS available,
     coalesce(held, 0) AS held,
     coalesce(total, 0) AS total,
-    decimals
+    decimals,
+    ledger
 FROM accounts
-JOIN (SELECT namespace, asset, decimals FROM assets) AS definitions USING (namespace, asset)
-JOIN names USING (account_id)
-LEFT JOIN totals USING (namespace, asset, account_id)
-LEFT JOIN reserved USING (namespace, asset, account_id)
-ORDER BY namespace, asset, account_id
+JOIN (SELECT ledger, namespace, asset, decimals FROM assets) AS definitions USING (ledger, namespace, asset)
+JOIN names USING (ledger, account_id)
+LEFT JOIN totals USING (ledger, namespace, asset, account_id)
+LEFT JOIN reserved USING (ledger, namespace, asset, account_id)
+ORDER BY ledger, namespace, asset, account_id

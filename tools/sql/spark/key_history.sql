@@ -1,6 +1,7 @@
--- All versions of a key, oldest first, as `quipu history` lists them.
+-- All versions of a key, oldest first, as `quipu history` lists them. Moves between shards are left out.
 -- Parameters: namespace; key, as bytes or text.
-SELECT height, position, time, transaction_id, member, organisation, deleted, value, value_text
+SELECT height, position, time, transaction_id, member, organisation, deleted, value, value_text, ledger
 FROM writes
-WHERE namespace = :namespace AND key = CAST(:key AS BINARY)
-ORDER BY height, position
+WHERE namespace = :namespace AND NOT moved
+    AND CAST(:key AS BINARY) IN (plain_key, key)
+ORDER BY time, ledger, height, position

@@ -4,15 +4,15 @@ WITH
 -- apart from the others.
 halves AS (
     SELECT
-        namespace, asset, account_id,
+        ledger, namespace, asset, account_id,
         sum(CAST(amount DIV 100000000000000000000 AS DECIMAL(38, 0))) AS high,
         sum(amount % 100000000000000000000) AS low
     FROM postings
-    GROUP BY namespace, asset, account_id
+    GROUP BY ledger, namespace, asset, account_id
 ),
 carried AS (
     SELECT
-        namespace, asset, account_id,
+        ledger, namespace, asset, account_id,
         CAST(high + low DIV 100000000000000000000 AS BIGINT) AS high,
         low % 100000000000000000000 AS low
     FROM halves
@@ -20,7 +20,7 @@ carried AS (
 totals AS (
     -- The product leaves out one unit of `high`, because it could have 39 digits if `low` has the opposite sign.
     SELECT
-        namespace, asset, account_id,
+        ledger, namespace, asset, account_id,
         CAST(
             (high - CAST(sign(high) AS INT)) * 100000000000000000000
                 + (low + CAST(sign(high) AS INT) * 100000000000000000000)
@@ -29,25 +29,25 @@ totals AS (
     FROM carried
 ),
 open_holds AS (
-    SELECT namespace, asset, account_id, max(amount) AS amount
+    SELECT ledger, namespace, asset, account_id, max(amount) AS amount
     FROM holds
-    GROUP BY namespace, asset, account_id, hold_id
+    GROUP BY ledger, namespace, asset, account_id, hold_id
     HAVING bool_and(kind = 'hold')
 ),
 reserved AS (
-    SELECT namespace, asset, account_id, sum(amount) AS held
+    SELECT ledger, namespace, asset, account_id, sum(amount) AS held
     FROM open_holds
-    GROUP BY namespace, asset, account_id
+    GROUP BY ledger, namespace, asset, account_id
 ),
 -- The short name of an account depends on the membership, so the one that was used last is shown.
 names AS (
-    SELECT account_id, max_by(account, height) AS account
+    SELECT ledger, account_id, max_by(account, height) AS account
     FROM (
-        SELECT account_id, account, height FROM accounts
-        UNION ALL SELECT account_id, account, height FROM postings
-        UNION ALL SELECT account_id, account, height FROM holds
+        SELECT ledger, account_id, account, height FROM accounts
+        UNION ALL SELECT ledger, account_id, account, height FROM postings
+        UNION ALL SELECT ledger, account_id, account, height FROM holds
     ) AS uses
-    GROUP BY account_id
+    GROUP BY ledger, account_id
 )
 SELECT
     namespace,
@@ -57,10 +57,11 @@ SELECT
     coalesce(total, 0) - coalesce(held, 0) AS available,
     coalesce(held, 0) AS held,
     coalesce(total, 0) AS total,
-    decimals
+    decimals,
+    ledger
 FROM accounts
-JOIN (SELECT namespace, asset, decimals FROM assets) AS definitions USING (namespace, asset)
-JOIN names USING (account_id)
-LEFT JOIN totals USING (namespace, asset, account_id)
-LEFT JOIN reserved USING (namespace, asset, account_id)
-ORDER BY namespace, asset, account_id
+JOIN (SELECT ledger, namespace, asset, decimals FROM assets) AS definitions USING (ledger, namespace, asset)
+JOIN names USING (ledger, account_id)
+LEFT JOIN totals USING (ledger, namespace, asset, account_id)
+LEFT JOIN reserved USING (ledger, namespace, asset, account_id)
+ORDER BY ledger, namespace, asset, account_id

@@ -8,5 +8,6 @@ pub(crate) mod import;
 pub(crate) mod mapreduce;
 pub(crate) mod proof;
 pub(crate) mod receipt;
+mod sharded_source;
 pub(crate) mod source;
 pub(crate) mod verify;

@@ -56,6 +56,7 @@ pub(super) struct ValidEnd {
     /// The digest of the context after the block.
     pub(super) context: Hash,
     pub(super) level: Level,
+    pub(super) is_shard: bool,
     /// Whether the network makes certificates.
     pub(super) has_certificates: bool,
 }
@@ -275,6 +276,7 @@ impl Mapper<'_, '_> {
             hash,
             context: digest,
             level: after.governance().level(),
+            is_shard: after.governance().is_shard(),
             has_certificates: after.tip().membership().parameters.certificates,
         });
         self.ancestors.push(&after);

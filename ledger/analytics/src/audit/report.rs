@@ -102,5 +102,6 @@ fn to_audit(plan: Plan, findings: Vec<Finding>, unchecked: Vec<String>) -> Chain
         unchecked,
     });
     audit.protocol_level = plan.end.map(|end| end.level);
+    audit.is_shard = plan.end.is_some_and(|end| end.is_shard);
     audit
 }

@@ -18,7 +18,7 @@ use parquet::schema::parser::parse_message_type;
 use quipu_crypto::id::TimeMs;
 
 use super::error::{TablesError, at};
-use super::schema::Table;
+use super::schema::{Format, Table};
 
 /// A row group ends with the row that brings its buffers to this size.
 const ROW_GROUP_BYTES: usize = 16 * 1024 * 1024;
@@ -138,7 +138,7 @@ pub(super) struct TableFile {
 }
 
 impl TableFile {
-    pub(super) fn create(path: PathBuf, table: Table) -> Result<Self, TablesError> {
+    pub(super) fn create(path: PathBuf, table: Table, format: Format) -> Result<Self, TablesError> {
         let mut properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()));
         for name in UNINDEXED_COLUMNS {
             properties = properties
@@ -146,7 +146,7 @@ impl TableFile {
                 .set_column_statistics_enabled(name.into(), EnabledStatistics::None);
         }
         let file = File::create_new(&path).map_err(at(&path))?;
-        let schema = parse_message_type(&table.schema()).expect("the schemas are valid");
+        let schema = parse_message_type(&table.schema(format)).expect("the schemas are valid");
         let writer = SerializedFileWriter::new(file, Arc::new(schema), Arc::new(properties.build()));
         let writer = writer.map_err(write_error(&path))?;
         let columns = writer.schema_descr().columns().iter().map(|_| Column::default());
@@ -157,11 +157,12 @@ impl TableFile {
         })
     }
 
-    /// Adds a row. The cells of `parts`, one after another, are those of the table's columns.
-    pub(super) fn push(&mut self, parts: &[&[Cell<'_>]]) -> Result<(), TablesError> {
-        let count: usize = parts.iter().map(|part| part.len()).sum();
+    /// Adds a row. The cells of `parts` and `appended`, one after another, are those of the table's columns.
+    pub(super) fn push<'a>(&mut self, parts: &[&[Cell<'a>]], appended: &[&[Cell<'a>]]) -> Result<(), TablesError> {
+        let parts = parts.iter().chain(appended);
+        let count: usize = parts.clone().map(|part| part.len()).sum();
         assert_eq!(count, self.columns.len(), "a row has one cell for each column");
-        for (column, cell) in self.columns.iter_mut().zip(parts.iter().copied().flatten()) {
+        for (column, cell) in self.columns.iter_mut().zip(parts.copied().flatten()) {
             column.push(*cell);
         }
         if self.buffered() >= ROW_GROUP_BYTES {

@@ -5,31 +5,38 @@ use std::path::PathBuf;
 
 use quipu_ledger::asset::{self, Account, AssetAction, Instruction, InstructionId, Payment, PostingKind};
 use quipu_ledger::block::{BlockKind, Header};
+use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::recorded::{ChainContext, RecordedBlock};
 use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::shard::{Bucket, plain_key};
+use quipu_ledger::step::Step;
 use quipu_ledger::transaction::SignedTransaction;
 
 use super::error::TablesError;
 use super::file::Cell::{self, Binary, Decimal, Flag, List, Null, Number, Time};
 use super::file::TableFile;
-use super::schema::Table;
+use super::schema::{Format, Table};
 
 type Written = Result<(), TablesError>;
 
 /// The open files of one range, one for each table.
-pub(super) struct RangeFiles(BTreeMap<Table, TableFile>);
+pub(super) struct RangeFiles {
+    files: BTreeMap<Table, TableFile>,
+    format: Format,
+}
 
 impl RangeFiles {
-    pub(super) fn create(path_of: impl Fn(Table) -> PathBuf) -> Result<Self, TablesError> {
-        let create = |table: &Table| Ok((*table, TableFile::create(path_of(*table), *table)?));
-        Table::ALL.iter().map(create).collect::<Result<_, _>>().map(Self)
+    pub(super) fn create(path_of: impl Fn(Table) -> PathBuf, format: Format) -> Result<Self, TablesError> {
+        let create = |table: &Table| Ok((*table, TableFile::create(path_of(*table), *table, format)?));
+        let files = Table::ALL.iter().map(create).collect::<Result<_, _>>()?;
+        Ok(Self { files, format })
     }
 
     pub(super) fn finish(self) -> Written {
-        self.0.into_values().try_for_each(TableFile::finish)
+        self.files.into_values().try_for_each(TableFile::finish)
     }
 
     /// Adds the rows of a block. `before` is the context before it: a policy applies only from the block after the one
@@ -60,20 +67,27 @@ impl RangeFiles {
             Cell::count(failed.count()),
             Cell::count(block.size()),
         ];
-        self.push(Table::Blocks, &[&row])?;
+        let ledger = header.network.to_string();
+        let ledger = Cell::text(&ledger);
+        self.push(Table::Blocks, &[&row], &[&[ledger]])?;
         for member in block.membership().iter().flat_map(|membership| &membership.members) {
             let key = member.key.to_string();
             let names = [&member.name, &member.organisation, &key].map(|name| Cell::text(name));
-            self.push(Table::Members, &[&[height, time], &names, &[List(&member.roles)]])?;
+            self.push(
+                Table::Members,
+                &[&[height, time], &names, &[List(&member.roles)]],
+                &[&[ledger]],
+            )?;
         }
         let Some(before) = before else { return Ok(()) };
         let mut transactions = recorded.transactions();
-        transactions.try_for_each(|transaction| self.add_transaction(header, before, transaction))
+        transactions.try_for_each(|transaction| self.add_transaction(header, ledger, before, transaction))
     }
 
     fn add_transaction(
         &mut self,
         header: &Header,
+        ledger: Cell<'_>,
         before: &ChainContext,
         (position, transaction, outcome): (u32, &SignedTransaction, Outcome),
     ) -> Written {
@@ -92,9 +106,20 @@ impl RangeFiles {
             Cell::if_text(&body.memo),
         ];
         let start = [height, position, time, id, Cell::text(&sender), member, organisation];
-        self.push(Table::Transactions, &[&start, &outcome_cells(outcome), &details])?;
-
         let is_applied = outcome == Outcome::Applied;
+        let step = Step::of(&body.operations).filter(|_| before.governance().level() >= Level::LINKS);
+        let intent = step
+            .as_ref()
+            .and_then(Step::intent)
+            .map(|intent| intent.id().to_string());
+        let end = [intent.as_deref().map_or(Null, Cell::text), ledger];
+        let appended = step_cells(step.as_ref(), is_applied);
+        self.push(
+            Table::Transactions,
+            &[&start, &outcome_cells(outcome), &details],
+            &[&appended, &end],
+        )?;
+
         let operations = body.operations.iter().zip(0_u64..);
         let mut last_writes = BTreeMap::new();
         for (operation, index) in operations
@@ -115,22 +140,29 @@ impl RangeFiles {
                 organisation,
                 namespace,
             ];
-            self.add_operation(&origin, operation, is_applied)?;
+            let plain = plain_key_cells(operation, before, step.as_ref());
+            self.add_operation(&origin, operation, is_applied, &[&plain, &end])?;
             if last_writes.get(&(operation.namespace(), operation.key())) != Some(&index) {
                 continue;
             }
-            self.add_write(&origin, operation)?;
+            self.add_write(&origin, operation, &[&plain, &end])?;
             if let Operation::Put { namespace, key, value } = operation
                 && before.governance().policy(namespace) == Some(Policy::Assets)
                 && let (Ok(id), Ok(instruction)) = (asset::decode(key), asset::decode(value))
             {
-                self.add_instruction(&origin, membership, &id, &instruction)?;
+                self.add_instruction((&origin, &end), membership, &id, &instruction)?;
             }
         }
         Ok(())
     }
 
-    fn add_operation(&mut self, origin: &[Cell<'_>], operation: &Operation, is_applied: bool) -> Written {
+    fn add_operation(
+        &mut self,
+        origin: &[Cell<'_>],
+        operation: &Operation,
+        is_applied: bool,
+        appended: &[&[Cell<'_>]],
+    ) -> Written {
         let version_text;
         let (kind, details) = match operation {
             Operation::Put { value, .. } => ("put", [Binary(value), Null, Null]),
@@ -150,21 +182,21 @@ impl RangeFiles {
         };
         let key = operation.key();
         let start = [Flag(is_applied), Cell::text(kind), Binary(key), Cell::if_text(key)];
-        self.push(Table::Operations, &[origin, &start, &details])
+        self.push(Table::Operations, &[origin, &start, &details], appended)
     }
 
-    fn add_write(&mut self, origin: &[Cell<'_>], operation: &Operation) -> Written {
+    fn add_write(&mut self, origin: &[Cell<'_>], operation: &Operation, appended: &[&[Cell<'_>]]) -> Written {
         let key = [Binary(operation.key()), Cell::if_text(operation.key())];
         let value = match operation {
             Operation::Put { value, .. } => [Binary(value), Cell::if_text(value), Flag(false)],
             _ => [Null, Null, Flag(true)],
         };
-        self.push(Table::Writes, &[origin, &key, &value])
+        self.push(Table::Writes, &[origin, &key, &value], appended)
     }
 
     fn add_instruction(
         &mut self,
-        origin: &[Cell<'_>],
+        (origin, end): (&[Cell<'_>], &[Cell<'_>]),
         membership: &Membership,
         id: &InstructionId,
         instruction: &Instruction,
@@ -172,6 +204,7 @@ impl RangeFiles {
         let mut rows = InstructionRows {
             files: self,
             origin,
+            end,
             membership,
             asset: &instruction.asset,
         };
@@ -199,8 +232,12 @@ impl RangeFiles {
         }
     }
 
-    fn push(&mut self, table: Table, parts: &[&[Cell<'_>]]) -> Written {
-        self.0.get_mut(&table).expect("every table has a file").push(parts)
+    fn push(&mut self, table: Table, parts: &[&[Cell<'_>]], appended: &[&[Cell<'_>]]) -> Written {
+        let appended = if self.format == Format::Linked { appended } else { &[] };
+        self.files
+            .get_mut(&table)
+            .expect("every table has a file")
+            .push(parts, appended)
     }
 }
 
@@ -208,6 +245,8 @@ impl RangeFiles {
 struct InstructionRows<'a> {
     files: &'a mut RangeFiles,
     origin: &'a [Cell<'a>],
+    /// The columns `intent` and `ledger`.
+    end: &'a [Cell<'a>],
     membership: &'a Membership,
     asset: &'a Name,
 }
@@ -231,7 +270,7 @@ impl InstructionRows<'_> {
     fn push(&mut self, table: Table, account: &Account, details: &[Cell<'_>]) -> Written {
         let (name, id) = (account.to_text(self.membership), account_id(account));
         let account = [self.asset.as_str(), &name, &id].map(Cell::text);
-        self.files.push(table, &[self.origin, &account, details])
+        self.files.push(table, &[self.origin, &account, details], &[self.end])
     }
 }
 
@@ -247,6 +286,26 @@ fn account_id(account: &Account) -> String {
         Some(label) => format!("{kind}:{owner}/{}", label.as_str()),
         None => format!("{kind}:{owner}"),
     }
+}
+
+/// The columns `step` and `decision`.
+fn step_cells(step: Option<&Step>, is_applied: bool) -> [Cell<'static>; 2] {
+    let decision = step.and_then(Step::decision).filter(|_| is_applied);
+    [step.map(Step::name), decision.map(quipu_ledger::intent::Decision::name)].map(|name| name.map_or(Null, Cell::text))
+}
+
+/// The columns `plain_key`, `plain_key_text`, `bucket` and `moved`.
+fn plain_key_cells<'a>(operation: &'a Operation, before: &ChainContext, step: Option<&Step>) -> [Cell<'a>; 4] {
+    let (stored, is_sharded) = (operation.key(), before.governance().is_sharded(operation.namespace()));
+    // The failed write of a client that does not route has no bucket.
+    let bucket = Some(stored).filter(|_| is_sharded).and_then(Bucket::of_stored);
+    let key = bucket.map_or(stored, |_| plain_key(stored));
+    [
+        Binary(key),
+        Cell::if_text(key),
+        bucket.map_or(Null, |bucket| Number(bucket.number().into())),
+        Flag(is_sharded && matches!(step, Some(Step::Move(_)))),
+    ]
 }
 
 /// The columns `outcome` and `failed_operation`.

@@ -26,6 +26,15 @@ pub enum Table {
     Holds,
 }
 
+/// The columns that the files of a directory have. Engines need them to be the same in all files of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Format {
+    /// Format 1.
+    Basic,
+    /// Format 2, which appends the columns for queries over several ledgers.
+    Linked,
+}
+
 const BLOCKS: &str = "
     required int64 height;
     required int64 time (TIMESTAMP(MILLIS, true));
@@ -113,6 +122,18 @@ const HOLDS: &str = "
     optional fixed_len_byte_array(16) amount (DECIMAL(38, 0));
     optional int64 deadline (TIMESTAMP(MILLIS, true));";
 
+/// The columns that [`Format::Linked`] appends.
+const STEP: &str = "
+    optional binary step (STRING);
+    optional binary decision (STRING);";
+const PLAIN_KEY: &str = "
+    required binary plain_key;
+    optional binary plain_key_text (STRING);
+    optional int64 bucket;
+    required boolean moved;";
+const INTENT: &str = "optional binary intent (STRING);";
+const LEDGER: &str = "required binary ledger (STRING);";
+
 impl Table {
     /// Every table.
     pub const ALL: &[Self] = &[
@@ -144,7 +165,7 @@ impl Table {
     }
 
     /// The columns in Parquet's schema language.
-    pub(super) fn schema(self) -> String {
+    pub(super) fn schema(self, format: Format) -> String {
         let columns: &[&str] = match self {
             Self::Blocks => &[BLOCKS],
             Self::Transactions => &[TRANSACTIONS],
@@ -156,6 +177,18 @@ impl Table {
             Self::Postings => &[ORIGIN, ACCOUNT, POSTINGS],
             Self::Holds => &[ORIGIN, ACCOUNT, HOLDS],
         };
-        format!("message {} {{ {} }}", self.name(), columns.concat())
+        let appended: &[&str] = match self {
+            _ if format == Format::Basic => &[],
+            Self::Blocks | Self::Members => &[LEDGER],
+            Self::Transactions => &[STEP, INTENT, LEDGER],
+            Self::Operations | Self::Writes => &[PLAIN_KEY, INTENT, LEDGER],
+            Self::Assets | Self::Accounts | Self::Postings | Self::Holds => &[INTENT, LEDGER],
+        };
+        format!(
+            "message {} {{ {} {} }}",
+            self.name(),
+            columns.concat(),
+            appended.concat()
+        )
     }
 }

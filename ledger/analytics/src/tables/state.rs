@@ -12,10 +12,10 @@ use serde_bytes::ByteBuf;
 
 use super::error::{TablesError, at};
 use super::range::HeightRange;
+use super::schema::Format;
 
 /// The file starts with this title and a line with the format, which also covers the columns of the tables.
 const TITLE: &str = "quipu-tables ";
-const FORMAT: u32 = 1;
 /// The maximum size of the file in bytes: two contexts and their framing.
 const MAX_STATE_BYTES: usize = 2 * MAX_CONTEXT_BYTES + 1024;
 
@@ -24,6 +24,7 @@ type StoredContext = (ByteBuf, Hash);
 
 /// How far the tables reach.
 pub(super) struct ExportState {
+    pub(super) format: Format,
     /// The context before the last range. `None` if that is the first one.
     pub(super) range_start: Option<ChainContext>,
     /// The context after the last block.
@@ -40,8 +41,9 @@ impl ExportState {
         let (mut bytes, limit) = (Vec::new(), u64::try_from(MAX_STATE_BYTES).unwrap_or(u64::MAX));
         file.take(limit).read_to_end(&mut bytes).map_err(at(path))?;
         match split_title(&bytes) {
-            Some((format, _)) if format > FORMAT => Err(TablesError::NewerFormat(path.to_owned())),
-            Some((FORMAT, body)) if let Some(state) = Self::decode(body) => Ok(Some(state)),
+            Some((3.., _)) => Err(TablesError::NewerFormat(path.to_owned())),
+            Some((1, body)) if let Some(state) = Self::decode(Format::Basic, body) => Ok(Some(state)),
+            Some((2, body)) if let Some(state) = Self::decode(Format::Linked, body) => Ok(Some(state)),
             _ => Err(TablesError::Damaged(path.to_owned())),
         }
     }
@@ -49,24 +51,40 @@ impl ExportState {
     pub(super) fn encode(&self) -> Vec<u8> {
         let store = |context: &ChainContext| {
             let bytes = context.encode();
-            let sum = checksum(&bytes);
+            let sum = checksum(self.format, &bytes);
             (ByteBuf::from(bytes), sum)
         };
         let body = codec::encode(&(self.range_start.as_ref().map(store), store(&self.end)));
-        [format!("{TITLE}{FORMAT}\n").into_bytes(), body].concat()
+        let number = match self.format {
+            Format::Basic => 1,
+            Format::Linked => 2,
+        };
+        [format!("{TITLE}{number}\n").into_bytes(), body].concat()
     }
 
-    fn decode(body: &[u8]) -> Option<Self> {
+    fn decode(format: Format, body: &[u8]) -> Option<Self> {
         let (start, end): (Option<StoredContext>, StoredContext) = codec::decode(body, MAX_STATE_BYTES).ok()?;
-        let load = |(bytes, sum): StoredContext| ChainContext::decode(&bytes).ok().filter(|_| checksum(&bytes) == sum);
+        let load = |(bytes, sum): StoredContext| {
+            ChainContext::decode(&bytes)
+                .ok()
+                .filter(|_| checksum(format, &bytes) == sum)
+        };
         let (range_start, end) = (start.and_then(load), load(end)?);
         let first = range_start.as_ref().map_or(Height::ZERO, |start| start.height().next());
-        (first == HeightRange::of(end.height()).first()).then_some(Self { range_start, end })
+        (first == HeightRange::of(end.height()).first()).then_some(Self {
+            format,
+            range_start,
+            end,
+        })
     }
 }
 
-fn checksum(bytes: &[u8]) -> Hash {
-    Hash::of(Context::ArchiveChecksum, &[bytes])
+/// It differs between the formats, so that a damaged title cannot turn one into the other.
+fn checksum(format: Format, bytes: &[u8]) -> Hash {
+    match format {
+        Format::Basic => Hash::of(Context::ArchiveChecksum, &[bytes]),
+        Format::Linked => Hash::of(Context::ArchiveChecksum, &[bytes, b"2"]),
+    }
 }
 
 /// Splits the file into its format and the rest.

@@ -12,7 +12,7 @@ use super::error::TablesError;
 use super::file::read_block_hash;
 use super::range::HeightRange;
 use super::rows::RangeFiles;
-use super::schema::Table;
+use super::schema::{Format, Table};
 use super::state::ExportState;
 
 /// Writes a chain as tables.
@@ -22,10 +22,17 @@ use super::state::ExportState;
 ///
 /// A Parquet file cannot be extended, so a writer starts again at the first block of the last range, or at block 0 if a
 /// file is missing. It publishes nothing before it has reached the last block of the earlier export and found it equal.
+///
+/// Tables that were written without the columns for several ledgers continue without them, because their source may
+/// have pruned its old blocks. Those of a shard need the columns, so all their files are written again.
 pub struct TableWriter {
     /// The files of the range with the last pushed block, unless that range is complete already.
     files: Option<RangeFiles>,
     directory: Directory,
+    /// The format of the files in the directory.
+    published: Format,
+    /// The format of new files.
+    format: Format,
     /// The context after the last block of the earlier export.
     earlier: Option<ChainContext>,
     missing: BTreeSet<(HeightRange, Table)>,
@@ -49,6 +56,10 @@ pub struct TablesSummary {
     pub added_transactions: u64,
     /// The number of files that were missing, and have been written again.
     pub restored_files: usize,
+    /// Whether the ledger has a sharded namespace, of which the tables then have only a part.
+    pub is_shard: bool,
+    /// Whether the tables have the columns for queries over several ledgers.
+    pub has_ledger_columns: bool,
 }
 
 impl TableWriter {
@@ -58,21 +69,31 @@ impl TableWriter {
     /// If the directory cannot be used, is locked, or has other contents.
     pub fn open(path: &Path, network: NetworkId) -> Result<Self, TablesError> {
         let directory = Directory::open(path)?;
-        let (start, earlier, missing) = match directory.state()? {
+        let state = directory.state()?;
+        let published = state.as_ref().map_or(Format::Linked, |state| state.format);
+        let is_shard = state.as_ref().is_some_and(|state| state.end.governance().is_shard());
+        let format = if is_shard { Format::Linked } else { published };
+        let (start, earlier, missing) = match state {
             Some(ExportState { end, .. }) if end.tip().network() != network => {
                 let tables = end.tip().network();
                 return Err(TablesError::OtherNetwork { tables, network });
             }
-            Some(ExportState { range_start, end }) => {
+            Some(ExportState { range_start, end, .. }) => {
                 let missing = directory.missing_files(HeightRange::of(end.height()))?;
                 let is_enough = missing.iter().all(|(range, _)| range.last() >= end.height());
-                (range_start.filter(|_| is_enough), Some(end), missing)
+                (
+                    range_start.filter(|_| is_enough && format == published),
+                    Some(end),
+                    missing,
+                )
             }
             None => (None, None, BTreeSet::new()),
         };
         Ok(Self {
             files: None,
             directory,
+            published,
+            format,
             earlier,
             missing,
             range_start: start.clone(),
@@ -86,6 +107,12 @@ impl TableWriter {
     #[must_use]
     pub fn height(&self) -> Option<Height> {
         self.earlier.as_ref().map(ChainContext::height)
+    }
+
+    /// Whether the writer replaces all files, in order to add columns.
+    #[must_use]
+    pub fn is_adding_columns(&self) -> bool {
+        self.format != self.published
     }
 
     /// The height of the block to push next.
@@ -103,8 +130,8 @@ impl TableWriter {
         let (height, range) = (recorded.height(), HeightRange::of(recorded.height()));
         if height == range.first() {
             self.range_start.clone_from(&self.context);
-            if self.height() < Some(range.last()) || self.is_missing(range) {
-                self.files = Some(RangeFiles::create(self.directory.stage(range)?)?);
+            if self.height() < Some(range.last()) || self.is_missing(range) || self.is_adding_columns() {
+                self.files = Some(RangeFiles::create(self.directory.stage(range)?, self.format)?);
             }
         }
         if let Some(files) = &mut self.files {
@@ -132,7 +159,7 @@ impl TableWriter {
             _ if self.files.is_some() => self.end_range()?,
             _ => {}
         }
-        Ok(self.summary(self.context.as_ref()))
+        Ok(self.summary(self.context.as_ref(), self.format))
     }
 
     /// Changes nothing, and checks that the tables have `last`, the last block of a source that ends before they do.
@@ -149,7 +176,7 @@ impl TableWriter {
         if read_block_hash(&self.directory.file(range, Table::Blocks), row)? != last.hash.to_string() {
             return Err(TablesError::OtherChain(last.height));
         }
-        Ok(self.summary(self.earlier.as_ref()))
+        Ok(self.summary(self.earlier.as_ref(), self.published))
     }
 
     /// The context after `recorded`, which is checked against the earlier export.
@@ -174,9 +201,10 @@ impl TableWriter {
     /// Completes the open files. Commits all staged ones if they change the tables and the chain is known to be theirs.
     fn end_range(&mut self) -> Result<(), TablesError> {
         self.files.take().map(RangeFiles::finish).transpose()?;
-        let is_changed = self.added_blocks > 0 || !self.missing.is_empty();
+        let is_changed = self.added_blocks > 0 || !self.missing.is_empty() || self.is_adding_columns();
         match &self.context {
             Some(end) if is_changed && Some(end.height()) >= self.height() => self.directory.commit(&ExportState {
+                format: self.format,
                 range_start: self.range_start.clone(),
                 end: end.clone(),
             }),
@@ -184,12 +212,14 @@ impl TableWriter {
         }
     }
 
-    fn summary(&self, last: Option<&ChainContext>) -> TablesSummary {
+    fn summary(&self, last: Option<&ChainContext>, format: Format) -> TablesSummary {
         TablesSummary {
             last: last.map(ChainContext::tip).map(ChainTip::id),
             added_blocks: self.added_blocks,
             added_transactions: self.added_transactions,
             restored_files: self.missing.len(),
+            is_shard: last.is_some_and(|last| last.governance().is_shard()),
+            has_ledger_columns: format == Format::Linked,
         }
     }
 }

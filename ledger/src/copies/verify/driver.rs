@@ -23,9 +23,12 @@ use super::source::{BlockSource, DecodedBlock};
 use super::threads::VerifyPool;
 use super::upgrades::UpgradeTracker;
 use super::{network_mismatch, partial, scratch_io_error};
+use crate::applications::shard::ShardRecord;
 use crate::chain::block::{BlockKind, Header};
 use crate::chain::certificate::{self, Certificate};
 use crate::chain::rules::{Ancestors, ChainTip};
+use crate::chain::system::system_key;
+use crate::storage::store::schema::Family;
 
 /// Progress is saved every this many pipeline jobs, which is a few seconds of work, and more often at the start.
 const SAVE_INTERVAL_JOBS: u32 = 64;
@@ -432,8 +435,16 @@ impl<'a> Audit<'a> {
         let is_known = self.copy.is_some() || self.options.level != Level::Headers;
         let has_intents = self.upgrades.level() >= crate::execution::governance::Level::LINKS;
         let replay = self.replay.as_mut().filter(|_| has_intents);
+        let (intents, shards) = replay.map(Replay::linked_records).transpose()?.unwrap_or_default();
+        let has_shard_record = |copy: &RawStore| {
+            let namespaces = self.tip.membership().namespaces.iter();
+            let mut keys = namespaces.map(|listed| system_key(&ShardRecord::key(&listed.name)));
+            keys.any(|key| matches!(copy.get(Family::State, key.as_bytes()), Ok(Some(_))))
+        };
         Ok(ChainAudit {
-            intents: replay.map(Replay::intent_records).transpose()?.unwrap_or_default(),
+            is_shard: !shards.is_empty() || has_intents && self.copy.is_some_and(has_shard_record),
+            intents,
+            shards,
             report: self.report,
             protocol_level: is_known.then_some(self.upgrades.level()),
         })

@@ -14,6 +14,7 @@ use super::false_outcome::{ReplayedBlock, UnconfirmedResults};
 use super::raw_store::RawStore;
 use super::report::{AuditFinding, FindingKind, VerifyError};
 use super::scratch::SavedProgress;
+use super::shards::ShardRecords;
 use super::{digest, partial};
 use crate::applications::intent::IntentRecords;
 use crate::chain::block::{Block, ExecutionCommitment, Header};
@@ -164,19 +165,20 @@ impl Replay {
         self.executor.derived_records().map_err(|error| store_error(&error))
     }
 
-    /// The records of intents in the replayed state.
-    pub(super) fn intent_records(&mut self) -> Result<IntentRecords, VerifyError> {
-        let (mut found, system) = (IntentRecords::default(), system_key(&[]));
+    /// The records of intents and of shards in the replayed state.
+    pub(super) fn linked_records(&mut self) -> Result<(IntentRecords, ShardRecords), VerifyError> {
+        let (mut intents, mut shards, system) = (IntentRecords::default(), ShardRecords::default(), system_key(&[]));
         let state = self.derived_records()?.0.records(Family::State);
         for record in state.map_err(|error| store_error(&error))? {
             let (key, value) = record.map_err(|error| store_error(&error))?;
             if let Some(key) = key.strip_prefix(system.as_bytes())
                 && let Ok(stored) = schema::decode_state_value(&value)
             {
-                found.add(key, &stored.value);
+                intents.add(key, &stored.value);
+                shards.add(key, &stored.value);
             }
         }
-        Ok(found)
+        Ok((intents, shards))
     }
 
     /// Appends and executes blocks, and stores their certificates if this is an import. Returns a finding for each

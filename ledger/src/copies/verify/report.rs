@@ -144,6 +144,10 @@ pub struct ChainAudit {
     pub protocol_level: Option<crate::execution::governance::Level>,
     /// The records of intents after the last replayed block. Empty if the chain was not replayed.
     pub intents: crate::applications::intent::IntentRecords,
+    /// The records of shards after that block. Empty if the chain was not replayed.
+    pub shards: super::shards::ShardRecords,
+    /// Whether the ledger is known to have a sharded namespace. Without a replay, only a store shows that.
+    pub is_shard: bool,
 }
 
 impl From<VerifyReport> for ChainAudit {
@@ -152,6 +156,8 @@ impl From<VerifyReport> for ChainAudit {
             report,
             protocol_level: None,
             intents: crate::applications::intent::IntentRecords::default(),
+            shards: super::shards::ShardRecords::default(),
+            is_shard: false,
         }
     }
 }

@@ -14,10 +14,12 @@ use clap::{Args, ValueEnum};
 use quipu_crypto::id::{BlockId, Height};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::export::ExportWriter;
+use quipu_ledger::result::Outcome;
 use quipu_ledger::transfer::ExportSource;
 use serde_json::json;
 use sink::ExportSink;
 
+use super::sharded_source::{each_node_hint, is_shard_request, require_one_ledger, shard_dirs, shard_line};
 use super::source::{SourceArgs, SourceBlock, check_network, open_error, read_error};
 use crate::args::GlobalArgs;
 use crate::args::archive::is_archive;
@@ -32,6 +34,7 @@ use crate::session::read_genesis;
 pub(crate) struct Export {
     /// A stopped node's directory, its data directory, a copy of it, a backup, an archive, or a running node as
     /// KEY@HOST:PORT. For Parquet also: a running node's name or directory, a development network, or an export file.
+    /// The tables of a sharded development network go to one subdirectory for each shard.
     source: PathBuf,
     /// The export format.
     #[arg(long, value_enum, default_value_t)]
@@ -70,8 +73,13 @@ impl Export {
         if let (ExportFormat::Parquet, Some(dir)) = (self.format, &self.out) {
             let name = name.ok_or_else(|| CliError::usage("the path of the source is not UTF-8"))?;
             tables::require_local(dir)?;
+            let shards = shard_dirs(&self.source);
+            if !shards.is_empty() {
+                return tables::export_shards(&shards, &self.access, dir, global, output);
+            }
             return tables::export(&self.access.open(name, global, output)?, dir, output);
         }
+        require_one_ledger(&self.source, each_node_hint)?;
         let sink = ExportSink::open(self.out.as_deref(), self.format == ExportFormat::Ndjson)?;
         let is_contact = |name: &str| name.contains('@') && name.contains(':') && !self.source.exists();
         let Some(name) = name.filter(|name| is_archive(name) || is_contact(name)) else {
@@ -94,9 +102,10 @@ impl Export {
         check_network(genesis.as_ref(), self.source.display(), chain.network())?;
         let blocks = chain.blocks().map(|read| {
             let (block, certificate) = read?;
-            let outcomes = match self.format {
-                ExportFormat::Ndjson => chain.outcomes(block.header().height)?.unwrap_or_default(),
-                _ => Vec::new(),
+            let outcomes = if self.format == ExportFormat::Ndjson || block.transactions().iter().any(is_shard_request) {
+                chain.outcomes(block.header().height)?.unwrap_or_default()
+            } else {
+                Vec::new()
             };
             Ok((BlockWithOutcomes { block, outcomes }, certificate.cloned()))
         });
@@ -117,12 +126,15 @@ impl Export {
         };
         let progress = Progress::new(output, "blocks", 0);
         let mut export = ExportFileWriter::new(self.format, sink).map_err(write_error)?;
-        let mut transactions = 0_u64;
+        let (mut transactions, mut is_shard) = (0_u64, false);
         for exported in blocks {
             let (executed, certificate) = exported?;
             let block = &executed.block;
             let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
             transactions = transactions.saturating_add(count);
+            let mut outcomes = block.transactions().iter().zip(&executed.outcomes);
+            is_shard |=
+                outcomes.any(|(transaction, outcome)| *outcome == Outcome::Applied && is_shard_request(transaction));
             match &mut export {
                 ExportFileWriter::Blocks(writer) => writer.put(block, certificate.as_ref()),
                 ExportFileWriter::Ndjson(sink) => ndjson::write(&executed, sink),
@@ -132,13 +144,15 @@ impl Export {
         }
         export.finish().map_err(write_error)?;
         drop(progress);
-        self.print_summary(last, transactions, output)
+        self.print_summary(last, transactions, is_shard, output)
     }
 
-    fn print_summary(&self, last: BlockId, transactions: u64, output: Output) -> Result<(), CliError> {
+    fn print_summary(&self, last: BlockId, transactions: u64, is_shard: bool, output: Output) -> Result<(), CliError> {
         let text = format!(
-            "last block    {} {}\ntransactions  {transactions}",
-            last.height, last.hash
+            "last block    {} {}\ntransactions  {transactions}{}",
+            last.height,
+            last.hash,
+            shard_line(is_shard)
         );
         let Some(path) = &self.out else {
             output.note(text);
@@ -152,6 +166,7 @@ impl Export {
             "height": last.height.to_string(),
             "tip": last.hash.to_string(),
             "transactions": transactions.to_string(),
+            "is_shard": is_shard,
         });
         let text = format!("export        {file}, {length} bytes\n{text}");
         output.done(&json, text, format_args!("the export {file} was written"))

@@ -12,6 +12,7 @@ use quipu_ledger::verify::Level;
 use quipu_node::config::staging::Staging;
 use serde_json::json;
 
+use super::sharded_source::{each_archive_hint, require_one_ledger};
 use crate::args::archive::{S3Args, is_archive};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::audit::verify::{TrustArgs, archive, open_export, report_json, report_text, require_no_findings};
@@ -38,6 +39,7 @@ pub(crate) struct Import {
 
 impl Import {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        require_one_ledger(&self.file, each_archive_hint)?;
         let archives = self.against.archives(&self.s3, &self.identity, global, output);
         let create_error = |error| CliError::file(&self.dir, "create", &error);
         let exists_error = || {

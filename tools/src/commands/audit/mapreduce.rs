@@ -10,6 +10,7 @@ use clap::{Args, ValueEnum, value_parser};
 use quipu_analytics::audit::{self, AuditError, Job, Stage};
 use quipu_ledger::verify::{self, ChainAudit, VerifyOptions};
 
+use super::sharded_source::{each_archive_hint, require_one_ledger};
 use super::verify::{TrustArgs, raise_open_file_limit, report_json, report_text, require_no_findings};
 use crate::args::archive::{S3Args, is_archive};
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -83,6 +84,7 @@ impl From<StageArg> for Stage {
 
 impl Audit {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        require_one_ledger(Path::new(&self.archive), each_archive_hint)?;
         let archives = self.trust.archives(&self.s3, &self.identity, global, output);
         let genesis = self.trust.genesis_block()?;
         if let Some(dir) = &self.scratch {

@@ -7,6 +7,7 @@ pub(crate) mod archive;
 mod compare;
 mod intents;
 mod remote;
+mod shards;
 mod source;
 
 use std::fs::File;
@@ -26,6 +27,7 @@ use serde_json::{Value, json};
 
 use self::compare::ComparisonReport;
 use self::source::ChainLocation;
+use super::sharded_source::{linked_hint, require_one_ledger, shard_line};
 use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ENVIRONMENT_HINT, ExitKind};
@@ -52,8 +54,8 @@ pub(crate) struct Verify {
     /// nodes signed both.
     #[arg(long = "against", value_name = "DIR|FILE|NODE")]
     other: Option<String>,
-    /// A copy of another ledger and its genesis file. It is verified too, and every intent must have ended the same
-    /// way on all the ledgers. Repeat for each ledger.
+    /// A copy of another ledger and its genesis file. It is verified too. Every intent must have ended the same way on
+    /// all the ledgers, and every bucket of a sharded namespace must have one owner. Repeat for each ledger.
     #[arg(long, num_args = 2, value_names = ["COPY", "GENESIS"])]
     linked: Vec<String>,
     /// Directory to write evidence to if a node has misbehaved. Anyone with the genesis can verify the evidence.
@@ -108,6 +110,13 @@ impl Verify {
                 CliError::usage("--linked compares the ledgers' states, so it needs a replay of whole chains")
                     .hint("omit --level and --partial"),
             );
+        }
+        for source in [&self.copy]
+            .into_iter()
+            .chain(&self.other)
+            .chain(self.linked.iter().step_by(2))
+        {
+            require_one_ledger(Path::new(source), linked_hint)?;
         }
         let genesis = read_genesis(&self.check.against.genesis)?;
         let remote_access = || self.remote_access(&self.check, global);
@@ -172,6 +181,11 @@ impl Verify {
             json = with_fields(json, [("intents", intents.json())]);
             text += &intents.text();
         }
+        let shards = shards::ShardReport::of(&ledgers);
+        if let Some(shards) = &shards {
+            json = with_fields(json, [("shards", shards.json())]);
+            text += &shards.text();
+        }
         output.data(&json, text)?;
         self.check.check_report(&audit.report)?;
         for (name, _, audit) in &linked {
@@ -181,7 +195,8 @@ impl Verify {
             })?;
         }
         comparison.map_or(Ok(()), |comparison| comparison.check())?;
-        intents.map_or(Ok(()), |intents| intents.check())
+        intents.map_or(Ok(()), |intents| intents.check())?;
+        shards.map_or(Ok(()), |shards| shards.check())
     }
 
     fn audit(
@@ -287,6 +302,7 @@ type VerifyFn =
 impl VerifyOptionArgs {
     /// Verifies the copy at `path` and prints the report.
     pub(crate) fn run(&self, path: &Path, verifier: VerifyFn, output: Output) -> Result<(), CliError> {
+        require_one_ledger(path, linked_hint)?;
         let audit = self.verify(output, |genesis, options, progress| {
             verifier(path, genesis, options, progress)
         })?;
@@ -462,6 +478,7 @@ pub(crate) fn report_json(audit: &ChainAudit) -> Value {
         "not_certified": report.not_certified().to_string(),
         "not_committed": report.not_committed().to_string(),
         "on_trust": report.on_trust.to_string(),
+        "is_shard": audit.is_shard,
         "partial": report.partial,
         "unchecked": report.unchecked,
         "findings": report.findings.iter().map(finding_json).collect::<Vec<_>>(),
@@ -507,6 +524,7 @@ pub(crate) fn report_text(audit: &ChainAudit) -> String {
     if let Some(level) = audit.protocol_level.filter(|level| *level > governance::Level::INITIAL) {
         text.push_str(&format!("\nprotocol      level {level}"));
     }
+    text.push_str(shard_line(audit.is_shard));
     text.push_str(&recoveries::lines(&report.recoveries));
     if report.level != Level::Replay {
         text.push_str(&format!("\nlevel         {}", report.level.name()));

@@ -1,12 +1,14 @@
 //! `export --format parquet`: feeds a source to the writer of the tables, and reports what was added.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use quipu_analytics::tables::{TableWriter, TablesError, TablesSummary};
+use quipu_analytics::tables::{Table, TableWriter, TablesError, TablesSummary};
 use quipu_ledger::recorded::ContextError;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::commands::audit::source::ChainSource;
+use crate::args::GlobalArgs;
+use crate::commands::audit::sharded_source::shard_line;
+use crate::commands::audit::source::{ChainSource, SourceArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
@@ -22,9 +24,69 @@ pub(super) fn require_local(dir: &Path) -> Result<(), CliError> {
 
 /// Adds the blocks of `source` that the tables in `dir` lack.
 pub(super) fn export(source: &ChainSource, dir: &Path, output: Output) -> Result<(), CliError> {
+    let (json, text) = describe(update(source, dir, output)?, source, dir);
+    output.done(
+        &json,
+        text,
+        format_args!("the tables in {} were updated", dir.display()),
+    )
+}
+
+/// Exports each shard of a development network to the subdirectory of `dir` that is named like its own.
+pub(super) fn export_shards(
+    shards: &[PathBuf],
+    access: &SourceArgs,
+    dir: &Path,
+    global: &GlobalArgs,
+    output: Output,
+) -> Result<(), CliError> {
+    if access.genesis.is_some() {
+        return Err(
+            CliError::usage("--genesis names one ledger, but the source is a sharded network")
+                .hint("omit it, or export each shard with its own genesis"),
+        );
+    }
+    // Queries would read those tables, and none of the shards'.
+    if dir.join(Table::Blocks.name()).exists() {
+        let text = format!(
+            "{} has the tables of one ledger, but the source is a sharded network",
+            dir.display()
+        );
+        return Err(CliError::general("not_tables", text).hint("give --out a new directory"));
+    }
+    let (mut objects, mut texts) = (Vec::new(), Vec::new());
+    for shard in shards {
+        let target = dir.join(shard.file_name().unwrap_or_default());
+        let export = || {
+            let source = access.open(&shard.to_string_lossy(), global, output)?;
+            Ok(describe(update(&source, &target, output)?, &source, &target))
+        };
+        let (json, text) = export().map_err(|error: CliError| CliError {
+            message: format!(
+                "the tables are incomplete, because the export stopped at {}: {}",
+                shard.display(),
+                error.message
+            ),
+            ..error
+        })?;
+        objects.push(json);
+        texts.push(text);
+    }
+    let json = json!({"directory": dir.display().to_string(), "shards": objects});
+    output.done(
+        &json,
+        texts.join("\n\n"),
+        format_args!("the tables in {} were updated", dir.display()),
+    )
+}
+
+fn update(source: &ChainSource, dir: &Path, output: Output) -> Result<TablesSummary, CliError> {
     let mut writer = TableWriter::open(dir, source.network())?;
     if Some(source.last().height) < writer.height() {
-        return print_summary(writer.finish_behind(source.last())?, source, dir, output);
+        return Ok(writer.finish_behind(source.last())?);
+    }
+    if writer.is_adding_columns() {
+        output.note("the tables lack the columns for shards, so they are written again from block 0");
     }
     let first = writer.next_height();
     let total = source.last().height.next().since(first);
@@ -33,11 +95,10 @@ pub(super) fn export(source: &ChainSource, dir: &Path, output: Output) -> Result
         writer.push(&block?.recorded)?;
         progress.advance(1);
     }
-    drop(progress);
-    print_summary(writer.finish()?, source, dir, output)
+    Ok(writer.finish()?)
 }
 
-fn print_summary(summary: TablesSummary, source: &ChainSource, dir: &Path, output: Output) -> Result<(), CliError> {
+fn describe(summary: TablesSummary, source: &ChainSource, dir: &Path) -> (Value, String) {
     let (last, dir) = (summary.last.unwrap_or(source.last()), dir.display());
     let (blocks, transactions) = (summary.added_blocks, summary.added_transactions);
     let (behind, not_executed) = (last.height.since(source.last().height), source.not_executed());
@@ -50,6 +111,8 @@ fn print_summary(summary: TablesSummary, source: &ChainSource, dir: &Path, outpu
         "restored_files": summary.restored_files.to_string(),
         "source_behind": behind.to_string(),
         "not_executed": not_executed.to_string(),
+        "is_shard": summary.is_shard,
+        "has_ledger_columns": summary.has_ledger_columns,
     });
     let mut lines = vec![
         format!("tables        {dir}"),
@@ -72,11 +135,12 @@ fn print_summary(summary: TablesSummary, source: &ChainSource, dir: &Path, outpu
             "not executed  {not_executed} newer block(s) have no outcomes: the node stopped before it executed them"
         ));
     }
-    output.done(
-        &json,
-        lines.join("\n"),
-        format_args!("the tables in {dir} were updated"),
-    )
+    if !summary.has_ledger_columns {
+        lines.push(
+            "columns       those for shards and intents are missing; an export to a new directory has them".to_owned(),
+        );
+    }
+    (json, lines.join("\n") + shard_line(summary.is_shard))
 }
 
 impl From<TablesError> for CliError {

@@ -13,6 +13,7 @@ use super::copy::open_error;
 use super::{ChainSource, SourceArgs};
 use crate::args::GlobalArgs;
 use crate::args::archive::is_archive;
+use crate::commands::audit::sharded_source::{each_node_hint, require_one_ledger};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::read_contact;
@@ -32,6 +33,7 @@ pub(super) fn open(
     if is_archive(text) {
         ChainSource::of_archive(args.archives(global, output).open(text)?)
     } else if path.is_dir() {
+        require_one_ledger(path, each_node_hint)?;
         locator.directory(path)
     } else if path.exists() {
         ChainSource::of_export(path, genesis, output)
