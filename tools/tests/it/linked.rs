@@ -4,4 +4,5 @@ mod faults;
 mod intents;
 mod market;
 pub(crate) mod one_network;
+mod outages;
 mod shards;

@@ -67,6 +67,7 @@ mod requests;
 mod ring;
 mod rotation;
 mod rust_client;
+mod shard_copies;
 mod sharded_data;
 mod slow_links;
 mod spark;

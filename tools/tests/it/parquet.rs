@@ -3,6 +3,7 @@
 mod chains;
 mod duckdb;
 mod resume;
+pub(crate) mod shards;
 
 use std::fs;
 
