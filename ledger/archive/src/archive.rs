@@ -9,8 +9,8 @@ use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::verify::{AuditFinding, FindingKind};
 
-use crate::backend::Backend;
-use crate::error::{ArchiveError, at_block, at_file};
+use crate::backend::{Backend, MAX_LISTED, StoredObject};
+use crate::error::{ArchiveError, at_block, at_file, confirm_damage};
 use crate::manifest::{MANIFEST_FILE, MAX_MANIFEST_BYTES, Manifest};
 use crate::name::{EXTENSION, SegmentLength, SegmentName};
 use crate::segment::Segment;
@@ -69,22 +69,7 @@ impl Archive {
     /// # Errors
     /// If there is none, or its manifest is missing, damaged or cannot be read.
     pub fn open(backend: Arc<dyn Backend>) -> Result<Self, ArchiveError> {
-        let read = || backend.read_tail(MANIFEST_FILE, MAX_MANIFEST_BYTES);
-        let is_absent = |result: &io::Result<_>| result.as_ref().is_err_and(|e| e.kind() == ErrorKind::NotFound);
-        let mut result = read();
-        if is_absent(&result) {
-            let objects = backend.list("").map_err(|error| unavailable(&*backend, error))?;
-            if !objects.iter().any(|object| looks_like_segment(&object.name)) {
-                return Err(ArchiveError::NoArchive(backend.to_string()));
-            }
-            // Another writer may have created the archive since the first read.
-            result = read();
-        }
-        if is_absent(&result) {
-            return Err(at_file(FindingKind::MissingFile, MANIFEST_FILE, "it is missing").into());
-        }
-        let (bytes, _) = result.map_err(|error| unavailable(&*backend, error))?;
-        let manifest = Manifest::decode(&bytes)?;
+        let manifest = confirm_damage(|| read_manifest(&*backend))?;
         Ok(Self { backend, manifest })
     }
 
@@ -135,22 +120,65 @@ impl Archive {
         self.manifest.length
     }
 
-    /// Lists the segments without reading them.
+    /// Lists the segments. One that the storage does not list is requested by name before it counts as missing.
     ///
     /// # Errors
     /// If the storage fails.
     pub fn list(&self) -> Result<Listing, ArchiveError> {
-        let listing = self.list_once()?;
-        // A listing is not a snapshot, so it can miss a last segment that is being replaced.
+        let list = || self.backend.list("").map_err(|error| self.unavailable(error));
+        let listing = self.listing_of(&mut list()?);
         if listing.gaps.is_empty() {
-            Ok(listing)
-        } else {
-            self.list_once()
+            return Ok(listing);
+        }
+        // A listing is not a snapshot, so it can miss a last segment that is being replaced.
+        let (mut objects, end) = (list()?, self.current_end()?);
+        let listing = self.listing_of(&mut objects);
+        let is_listed = |first| {
+            listing
+                .segments
+                .binary_search_by_key(&first, |entry| entry.name.first)
+                .is_ok()
+        };
+        for mut next in listing.gaps.iter().filter_map(AuditFinding::height) {
+            while let Some(SegmentEntry { name, bytes }) = self.find_unlisted(next, end)? {
+                objects.push(StoredObject {
+                    name: name.to_string(),
+                    bytes,
+                });
+                next = name.last.next();
+                if is_listed(next) || objects.len() >= MAX_LISTED {
+                    break;
+                }
+            }
+        }
+        Ok(self.listing_of(&mut objects))
+    }
+
+    /// The last block according to the manifest as it is now. Fails if the whole archive has vanished, as it does when a
+    /// file system is unmounted.
+    fn current_end(&self) -> Result<Option<Height>, ArchiveError> {
+        // An archive that counts no blocks may have been opened without a manifest.
+        match self.manifest.last().map(|_| read_manifest(&*self.backend)) {
+            None | Some(Err(ArchiveError::Damaged(_))) => Ok(self.manifest.last()),
+            Some(manifest) => Ok(manifest?.last()),
         }
     }
 
-    fn list_once(&self) -> Result<Listing, ArchiveError> {
-        let mut objects = self.backend.list("").map_err(|error| self.unavailable(error))?;
+    /// Looks for the segment with the block at `height` without a listing, which lags behind the writes on some storage.
+    /// It finds a full segment, or a short one that ends at `end` or at `height`.
+    fn find_unlisted(&self, height: Height, end: Option<Height>) -> Result<Option<SegmentEntry>, ArchiveError> {
+        let full = self.segment_length().segment_of(height);
+        let mut lasts = vec![full.last, end.unwrap_or(height).clamp(height, full.last), height];
+        lasts.dedup();
+        for name in lasts.into_iter().map(|last| SegmentName { last, ..full }) {
+            if let Some((_, bytes)) = read_tail(&*self.backend, &name.to_string(), 1)? {
+                return Ok(Some(SegmentEntry { name, bytes }));
+            }
+        }
+        Ok(None)
+    }
+
+    fn listing_of(&self, objects: &mut [StoredObject]) -> Listing {
         objects.sort_by(|a, b| a.name.cmp(&b.name));
         let (mut listing, mut longest) = (Listing::default(), BTreeMap::new());
         for object in objects.iter().filter(|object| looks_like_segment(&object.name)) {
@@ -174,7 +202,7 @@ impl Archive {
         }
         let lost = self.manifest.last().filter(|last| *last >= next);
         listing.gaps.extend(lost.map(|last| missing_blocks(next, last)));
-        Ok(listing)
+        listing
     }
 
     /// Opens the segment that has the block at `height`, by reading its index.
@@ -192,27 +220,27 @@ impl Archive {
     /// If the segment is damaged, or the storage fails.
     pub fn find_segment(&self, height: Height) -> Result<Option<Segment>, ArchiveError> {
         let full = self.segment_length().segment_of(height);
-        let mut name = full;
+        let open = |name| confirm_damage(|| Segment::open(self, name));
+        let mut listed = None;
         for _ in 0..OPEN_ATTEMPTS {
-            // Two writers can store the same segment with different seals, so damage counts only if it persists.
-            let opened = match Segment::open(self, name) {
-                Err(ArchiveError::Damaged(_)) => Segment::open(self, name),
-                opened => opened,
-            };
-            if let Some(segment) = opened? {
+            if let Some(segment) = open(listed.unwrap_or(full))? {
                 return Ok(Some(segment));
             }
             let longest = self.versions_of(full)?.into_iter().max();
-            name = longest.filter(|longest| longest.last >= height).unwrap_or(full);
+            listed = longest.filter(|longest| longest.last >= height);
         }
-        Ok(None)
+        let unlisted = self.find_unlisted(height, self.current_end()?)?;
+        let found = unlisted.map(|entry| entry.name).or(listed);
+        found
+            .map(|name| open(name)?.ok_or_else(|| self.unavailable(listed_but_absent(name))))
+            .transpose()
     }
 
     /// The stored segments that start with the same block as `name`.
     pub(crate) fn versions_of(&self, name: SegmentName) -> Result<Vec<SegmentName>, ArchiveError> {
         let objects = self.backend.list(&name.prefix());
         let objects = objects.map_err(|error| self.unavailable(error))?;
-        let parse = |object: &crate::StoredObject| SegmentName::parse(&object.name, self.segment_length());
+        let parse = |object: &StoredObject| SegmentName::parse(&object.name, self.segment_length());
         Ok(objects.iter().filter_map(parse).collect())
     }
 
@@ -232,6 +260,39 @@ impl fmt::Display for Archive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.backend.fmt(f)
     }
+}
+
+fn read_manifest(backend: &dyn Backend) -> Result<Manifest, ArchiveError> {
+    if let Some((bytes, _)) = read_tail(backend, MANIFEST_FILE, MAX_MANIFEST_BYTES)? {
+        return Manifest::decode(&bytes);
+    }
+    let objects = backend.list("").map_err(|error| unavailable(backend, error))?;
+    let is_listed = objects.iter().any(|object| object.name == MANIFEST_FILE);
+    if !is_listed && !objects.iter().any(|object| looks_like_segment(&object.name)) {
+        return Err(ArchiveError::NoArchive(backend.to_string()));
+    }
+    // Another writer may have created the archive since the first read.
+    match read_tail(backend, MANIFEST_FILE, MAX_MANIFEST_BYTES)? {
+        Some((bytes, _)) => Manifest::decode(&bytes),
+        None if is_listed => Err(unavailable(backend, listed_but_absent(MANIFEST_FILE))),
+        None => Err(at_file(FindingKind::MissingFile, MANIFEST_FILE, "it is missing").into()),
+    }
+}
+
+/// Like [`Backend::read_tail`], but returns `None` if there is no such file.
+pub(crate) fn read_tail(
+    backend: &dyn Backend,
+    name: &str,
+    length: u64,
+) -> Result<Option<(Vec<u8>, u64)>, ArchiveError> {
+    match backend.read_tail(name, length) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|error| unavailable(backend, error)),
+    }
+}
+
+fn listed_but_absent(name: impl fmt::Display) -> io::Error {
+    io::Error::other(format!("the storage lists {name}, but does not supply it"))
 }
 
 fn unavailable(backend: &dyn Backend, error: io::Error) -> ArchiveError {

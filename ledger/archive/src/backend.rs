@@ -8,13 +8,17 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-pub use s3::{S3Credentials, S3Settings};
+pub use directory::sync_directory;
+pub use s3::{S3Addressing, S3Credentials, S3Encryption, S3Settings};
 
 use crate::error::ArchiveError;
 
 /// The maximum number of files in a listing. That many full segments hold ten billion blocks.
-const MAX_LISTED: usize = 10_000_000;
+pub(crate) const MAX_LISTED: usize = 10_000_000;
+/// How long a file system may take to answer before it counts as hung.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A flat set of named files. A call about a file that does not exist fails with [`io::ErrorKind::NotFound`], and no
 /// other failure has that kind. It is displayed as the name of the place.
@@ -109,7 +113,8 @@ impl Location {
         }
     }
 
-    /// Prepares access to the place, without contacting it. `s3` is called only for a place in S3.
+    /// Prepares access to the place, without contacting it. `s3` is called only for a place in S3. A directory gets a
+    /// [time limit](directory_backend_with_timeout) of one minute.
     ///
     /// # Errors
     /// If the settings are not usable, or the place is a ring.
@@ -118,7 +123,7 @@ impl Location {
         s3: impl FnOnce() -> Result<S3Settings, ArchiveError>,
     ) -> Result<Arc<dyn Backend>, ArchiveError> {
         Ok(match self {
-            Self::Directory(path) => directory_backend(path),
+            Self::Directory(path) => directory_backend_with_timeout(path, DIRECTORY_TIMEOUT),
             Self::S3 { bucket, prefix } => Arc::new(s3::S3::connect(bucket, prefix, s3()?)?),
             Self::Ring { .. } => return Err(ArchiveError::Settings(format!("{self} needs a member's key"))),
         })
@@ -136,10 +141,19 @@ impl fmt::Display for Location {
     }
 }
 
-/// The backend for the files in a directory.
+/// The backend for the files in a directory, without a time limit.
 #[must_use]
 pub fn directory_backend(path: &Path) -> Arc<dyn Backend> {
-    Arc::new(directory::Directory(path.to_owned()))
+    let (path, timeout) = (path.to_owned(), None);
+    Arc::new(directory::Directory { path, timeout })
+}
+
+/// The backend for a directory on a mount that may hang. A call fails with [`io::ErrorKind::TimedOut`] if the file system
+/// takes longer than `timeout` for one read, for writing 8 MiB, or for listing 256 files.
+#[must_use]
+pub fn directory_backend_with_timeout(path: &Path, timeout: Duration) -> Arc<dyn Backend> {
+    let (path, timeout) = (path.to_owned(), Some(timeout));
+    Arc::new(directory::Directory { path, timeout })
 }
 
 /// Adds a file to a listing, unless that has reached its limit.

@@ -68,6 +68,15 @@ impl ArchiveError {
     }
 }
 
+/// Runs `read` again if it finds damage. Damage counts only if it persists, because bytes can change on their way from
+/// the storage, and a writer can replace a file between two requests.
+pub(crate) fn confirm_damage<T>(mut read: impl FnMut() -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
+    match read() {
+        Err(ArchiveError::Damaged(_)) => read(),
+        result => result,
+    }
+}
+
 /// A finding about the block at `height`.
 pub(crate) fn at_block(kind: FindingKind, height: Height, detail: impl Display) -> AuditFinding {
     AuditFinding {

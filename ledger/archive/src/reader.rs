@@ -11,7 +11,7 @@ use quipu_ledger::rules::chain_leaf;
 use quipu_ledger::verify::{AuditFinding, FindingKind};
 
 use crate::archive::{Archive, Listing};
-use crate::error::{ArchiveError, at_block, at_file};
+use crate::error::{ArchiveError, at_block, at_file, confirm_damage};
 use crate::name::SegmentName;
 use crate::seal::RecordedResults;
 use crate::segment::format::TITLE;
@@ -88,8 +88,11 @@ impl SegmentReader {
             return Ok(None);
         }
         let range = self.segment.frame_range(height)?;
-        self.fill_buffer(&range)?;
-        let recorded = self.segment.decode(height, self.buffered(&range).unwrap_or_default())?;
+        let recorded = confirm_damage(|| {
+            self.fill_buffer(&range)?;
+            let decoded = self.segment.decode(height, self.buffered(&range).unwrap_or_default());
+            decoded.inspect_err(|_| self.buffer.0.clear())
+        })?;
         let context = ChainContext::after(self.context.as_ref(), &recorded);
         let context = context.map_err(|error| ArchiveError::of_context(height, error))?;
         self.leaves.push(chain_leaf(&recorded.block().hash()));

@@ -13,8 +13,8 @@ use quipu_ledger::recorded::{ChainContext, RecordedBlock};
 use quipu_ledger::verify::FindingKind;
 
 use self::format::{FrameEntry, Index, MAX_FRAME_BYTES, MAX_INDEX_BYTES, TITLE, TRAILER_BYTES};
-use crate::archive::{Archive, missing_blocks};
-use crate::error::{ArchiveError, at_block, at_file};
+use crate::archive::{Archive, missing_blocks, read_tail};
+use crate::error::{ArchiveError, at_block, at_file, confirm_damage};
 use crate::name::{SegmentLength, SegmentName};
 
 /// How much of a segment's end is read first. That includes the whole index unless the membership is large.
@@ -43,10 +43,7 @@ impl Segment {
     /// If the index is damaged, or the storage fails.
     pub fn open(archive: &Archive, name: SegmentName) -> Result<Option<Self>, ArchiveError> {
         let damaged = |detail: &str| ArchiveError::from(at_file(FindingKind::ChangedFile, name, detail));
-        let read_tail = |length| match archive.backend.read_tail(&name.to_string(), length) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            read => read.map(Some).map_err(|error| archive.unavailable(error)),
-        };
+        let read_tail = |length| read_tail(&*archive.backend, &name.to_string(), length);
         let Some((mut tail, mut bytes)) = read_tail(TAIL_BYTES)? else {
             return Ok(None);
         };
@@ -148,8 +145,7 @@ impl Segment {
     /// # Errors
     /// If the segment does not have the block, the frame is damaged, or the storage fails.
     pub fn block(&self, height: Height) -> Result<RecordedBlock, ArchiveError> {
-        let frame = self.read(self.frame_range(height)?)?;
-        self.decode(height, &frame)
+        confirm_damage(|| self.decode(height, &self.read(self.frame_range(height)?)?))
     }
 
     fn position(&self, height: Height) -> Option<usize> {

@@ -1,14 +1,14 @@
 //! Appending blocks to an archive.
 //!
-//! A segment is stored in this order: upload it, read it back, raise the count in the manifest, and delete the shorter
-//! segment that it replaces. A writer that is killed at any point therefore leaves a valid archive.
+//! A segment is stored in this order: upload it, read it back, raise the count in the manifest if that is due, and
+//! delete the shorter segment that it replaces. A writer that is killed at any point therefore leaves a valid archive.
 
 mod draft;
 
 use std::collections::VecDeque;
-use std::io::ErrorKind;
-use std::iter;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{io, iter};
 
 use quipu_crypto::id::Height;
 use quipu_ledger::certificate::Certificate;
@@ -22,6 +22,10 @@ use crate::name::SegmentName;
 use crate::reader::{SegmentReader, check_neighbours};
 use crate::seal::{MAX_SEAL_BLOCKS, Seal};
 use crate::segment::format::{self, FrameEntry};
+
+/// The least time between two updates of the manifest after full segments. Some object stores allow only one write a
+/// second to each object.
+const MANIFEST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Appends committed blocks to an archive, and stores each segment as soon as it is full and a certificate covers it.
 ///
@@ -39,6 +43,8 @@ pub struct ArchiveWriter {
     /// The first block of each segment that followed a gap when the writer was opened.
     after_gaps: Vec<Height>,
     totals: WriterTotals,
+    /// When the writer was opened, or last brought the manifest up to date.
+    counted_at: Instant,
 }
 
 /// What a writer has uploaded.
@@ -71,6 +77,7 @@ impl ArchiveWriter {
             stored: None,
             after_gaps: after_gaps.map(|(name, _)| name.first).collect(),
             totals: WriterTotals::default(),
+            counted_at: Instant::now(),
         };
         if let Some(last) = listing.last() {
             writer.resume(SegmentReader::new(writer.archive.segment(last)?)?)?;
@@ -180,14 +187,14 @@ impl ArchiveWriter {
         self.store_full_segments()
     }
 
-    /// Stores the blocks that a certificate covers as a short segment, if the archive lacks any of them.
+    /// Stores the blocks that a certificate covers as a short segment, if the archive lacks any of them, and brings the
+    /// manifest up to date.
     ///
     /// # Errors
     /// Like [`Self::push`].
     pub fn flush(&mut self) -> Result<(), ArchiveError> {
         match (self.covered(), self.stored) {
             (Some(last), stored) if Some(last) > stored => self.store(last),
-            // An earlier writer was stopped between a segment and the manifest.
             (_, Some(stored)) if self.archive.manifest.last() < Some(stored) => self.raise_count(stored),
             _ => Ok(()),
         }
@@ -258,15 +265,13 @@ impl ArchiveWriter {
             self.totals.segments = self.totals.segments.saturating_add(1);
             self.totals.bytes = self.totals.bytes.saturating_add(bytes);
         }
-        self.raise_count(last)?;
+        let is_short = name != self.archive.segment_length().segment_of(last);
+        if is_short || self.counted_at.elapsed() >= MANIFEST_INTERVAL {
+            self.raise_count(last)?;
+        }
         for shorter in versions.iter().filter(|version| **version < name) {
-            match self.archive.backend.delete(&shorter.to_string()) {
-                // Readers ignore a shorter segment, so storage that forbids deletion is usable.
-                Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
-                    return Err(self.archive.unavailable(error));
-                }
-                _ => {}
-            }
+            // Readers ignore a shorter segment, and write-once storage has many ways to refuse a deletion.
+            let _best_effort = self.archive.backend.delete(&shorter.to_string());
         }
         self.stored = Some(last);
         Ok(())
@@ -304,7 +309,10 @@ impl ArchiveWriter {
 
     /// Reads the whole segment with the block `last`, and returns its size.
     fn read_back(&self, last: Height) -> Result<u64, ArchiveError> {
-        let segment = self.archive.segment(last)?;
+        let segment = self.archive.find_segment(last)?.ok_or_else(|| {
+            let text = format!("the storage has accepted the segment with block {last}, but does not supply it");
+            self.archive.unavailable(io::Error::other(text))
+        })?;
         let bytes = segment.bytes();
         let mut reader = SegmentReader::new(segment)?;
         while let Some(recorded) = reader.next_block()? {
@@ -341,6 +349,7 @@ impl ArchiveWriter {
             self.archive.manifest.blocks = last.next().get();
             self.archive.write_manifest()?;
         }
+        self.counted_at = Instant::now();
         Ok(())
     }
 }

@@ -13,6 +13,7 @@ mod ports;
 mod process;
 mod relay;
 mod s3;
+mod scripted;
 mod spark;
 mod wait;
 
@@ -25,6 +26,7 @@ pub use ports::{reserve_address, reserve_first};
 pub use process::{Process, deleted_below, print_logs_on_failure};
 pub use relay::Relay;
 pub use s3::S3Server;
+pub use scripted::ScriptedServer;
 pub use spark::SparkCluster;
 #[cfg(feature = "tokio")]
 pub use wait::wait_for_async;

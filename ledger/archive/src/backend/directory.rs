@@ -2,101 +2,149 @@
 //!
 //! `object_store` has one too, but it would bring an async runtime into the default case for five file system calls.
 
+mod time_limit;
+
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Seek as _, SeekFrom};
+use std::io::{self, ErrorKind, Read, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, path};
 
+use rustix::io::Errno;
+use tempfile::NamedTempFile;
+
 use super::{Backend, StoredObject, add_listed};
+use crate::name::EXTENSION;
+use crate::segment::to_u64;
 
 /// The start of the name of a file that is still being written.
 const TEMPORARY_PREFIX: &str = ".upload-";
 /// A temporary file that has not been written to for this long was left by a writer that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+/// How many bytes one step writes and syncs.
+const STEP_BYTES: u64 = 8 * 1024 * 1024;
+/// How many files one step lists.
+const STEP_ENTRIES: usize = 256;
 
-pub(super) struct Directory(pub(super) PathBuf);
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    /// The time limit of one step. Long operations have many steps, so that a slow mount does not count as hung.
+    pub(super) timeout: Option<Duration>,
+}
 
 impl Directory {
-    /// Opens a regular file. Opening a named pipe would block.
-    fn open(&self, name: &str) -> io::Result<File> {
-        let path = self.0.join(name);
-        if !fs::metadata(&path)?.is_file() {
-            return Err(io::Error::other(format!("{name} is not a regular file")));
+    fn step<T: Send + 'static>(&self, call: impl FnOnce(&Path) -> io::Result<T> + Send + 'static) -> io::Result<T> {
+        match self.timeout {
+            Some(limit) => time_limit::run(&self.path, limit, call),
+            None => call(&self.path),
         }
-        File::open(path)
-    }
-
-    fn remove_if_abandoned(entry: &fs::DirEntry) -> io::Result<()> {
-        let is_temporary = entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX);
-        if is_temporary && entry.metadata()?.modified()?.elapsed().unwrap_or_default() > ABANDONED_AFTER {
-            fs::remove_file(entry.path())?;
-        }
-        Ok(())
     }
 }
 
 impl Backend for Directory {
     fn list(&self, prefix: &str) -> io::Result<Vec<StoredObject>> {
         let mut objects = Vec::new();
-        let entries = match fs::read_dir(&self.0) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(objects),
-            entries => entries?,
+        let mut remaining = match self.step(Path::read_dir) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            entries => Some(entries?.peekable()),
         };
-        for entry in entries {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            if !name.starts_with(prefix) {
-                continue;
-            }
-            match fs::metadata(entry.path()) {
-                Ok(metadata) => add_listed(&mut objects, name, metadata.len())?,
-                // A writer has just replaced it.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(error),
-            }
+        while let Some(mut entries) = remaining {
+            let prefix = prefix.to_owned();
+            (objects, remaining) = self.step(move |_| {
+                for entry in entries.by_ref().take(STEP_ENTRIES) {
+                    list_entry(&entry?, &prefix, &mut objects)?;
+                }
+                Ok((objects, entries.peek().is_some().then_some(entries)))
+            })?;
         }
         Ok(objects)
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
-        read_range(self.open(name)?, range)
+        let name = name.to_owned();
+        self.step(move |dir| read_range(open(dir, &name)?, range))
     }
 
     fn read_tail(&self, name: &str, length: u64) -> io::Result<(Vec<u8>, u64)> {
-        let file = self.open(name)?;
-        let size = file.metadata()?.len();
-        Ok((read_range(file, size.saturating_sub(length)..size)?, size))
+        let name = name.to_owned();
+        self.step(move |dir| {
+            let file = open(dir, &name)?;
+            let size = file.metadata()?.len();
+            Ok((read_range(file, size.saturating_sub(length)..size)?, size))
+        })
     }
 
     fn write(&self, name: &str, contents: &mut dyn Read) -> io::Result<()> {
-        create_durably(&path::absolute(&self.0)?)?;
-        for entry in fs::read_dir(&self.0)?.flatten() {
-            let _best_effort = Self::remove_if_abandoned(&entry);
+        let (mut file, mut has_more) = (self.step(create_temporary)?, true);
+        while has_more {
+            let mut part = Vec::new();
+            has_more = to_u64((&mut *contents).take(STEP_BYTES).read_to_end(&mut part)?) == STEP_BYTES;
+            file = self.step(move |_| {
+                file.as_file().write_all(&part)?;
+                file.as_file().sync_all().map(|()| file)
+            })?;
         }
-        let mut builder = tempfile::Builder::new();
-        // As for any other file, the umask decides who may read it.
-        builder
-            .prefix(TEMPORARY_PREFIX)
-            .permissions(fs::Permissions::from_mode(0o666));
-        let mut file = builder.tempfile_in(&self.0)?;
-        io::copy(contents, file.as_file_mut())?;
-        file.as_file().sync_all()?;
-        file.persist(self.0.join(name))?;
-        File::open(&self.0)?.sync_all()
+        let name = name.to_owned();
+        self.step(move |dir| {
+            file.persist(dir.join(name))?;
+            sync_directory(dir)
+        })
     }
 
     fn delete(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.0.join(name))
+        let name = name.to_owned();
+        self.step(move |dir| fs::remove_file(dir.join(name)))
     }
 }
 
 impl fmt::Display for Directory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.display().fmt(f)
+        self.path.display().fmt(f)
     }
+}
+
+/// Opens a regular file. Opening a named pipe would block.
+fn open(dir: &Path, name: &str) -> io::Result<File> {
+    let path = dir.join(name);
+    if !fs::metadata(&path)?.is_file() {
+        return Err(io::Error::other(format!("{name} is not a regular file")));
+    }
+    File::open(path)
+}
+
+fn list_entry(entry: &fs::DirEntry, prefix: &str, objects: &mut Vec<StoredObject>) -> io::Result<()> {
+    let name = entry.file_name().to_string_lossy().into_owned();
+    if !name.starts_with(prefix) {
+        return Ok(());
+    }
+    match fs::metadata(entry.path()) {
+        Ok(metadata) => add_listed(objects, name, metadata.len()),
+        // A writer has just replaced the file, or it belongs to another program.
+        Err(error) if error.kind() == ErrorKind::NotFound || !name.ends_with(EXTENSION) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+fn create_temporary(dir: &Path) -> io::Result<NamedTempFile> {
+    create_durably(&path::absolute(dir)?)?;
+    for entry in fs::read_dir(dir)?.flatten() {
+        let _best_effort = remove_if_abandoned(&entry);
+    }
+    // As for any other file, the umask decides who may read it.
+    tempfile::Builder::new()
+        .prefix(TEMPORARY_PREFIX)
+        .permissions(fs::Permissions::from_mode(0o666))
+        .tempfile_in(dir)
+}
+
+fn remove_if_abandoned(entry: &fs::DirEntry) -> io::Result<()> {
+    let is_temporary = entry.file_name().to_string_lossy().starts_with(TEMPORARY_PREFIX);
+    if is_temporary && entry.metadata()?.modified()?.elapsed().unwrap_or_default() > ABANDONED_AFTER {
+        fs::remove_file(entry.path())?;
+    }
+    Ok(())
 }
 
 fn read_range(mut file: File, range: Range<u64>) -> io::Result<Vec<u8>> {
@@ -114,5 +162,18 @@ fn create_durably(dir: &Path) -> io::Result<()> {
     };
     create_durably(parent)?;
     fs::create_dir_all(dir)?;
-    File::open(parent)?.sync_all()
+    sync_directory(parent)
+}
+
+/// Calls fsync on a directory, if that is possible. CIFS and some FUSE file systems do not support it, and a directory
+/// cannot be opened without the permission to list it.
+///
+/// # Errors
+/// Any other failure, such as an I/O error.
+pub fn sync_directory(dir: &Path) -> io::Result<()> {
+    let impossible = [Errno::INVAL, Errno::NOTSUP, Errno::NOSYS, Errno::BADF, Errno::ACCESS].map(Some);
+    match File::open(dir).and_then(|dir| dir.sync_all()) {
+        Err(error) if impossible.contains(&Errno::from_io_error(&error)) => Ok(()),
+        synced => synced,
+    }
 }

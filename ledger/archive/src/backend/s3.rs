@@ -1,24 +1,32 @@
 //! The backend for S3 and compatible servers, through `object_store`.
 
+mod failure;
 mod http;
+mod listing;
+mod range;
 mod settings;
+mod upload;
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
+use std::sync::OnceLock;
 
-use object_store::aws::AmazonS3;
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectStore as _, ObjectStoreExt as _};
 use tokio::runtime::Runtime;
 
-pub use self::settings::{S3Credentials, S3Settings};
+use self::http::Expected;
+use self::listing::Page;
+use self::range::AssumedSize;
+pub use self::settings::{S3Addressing, S3Credentials, S3Encryption, S3Settings};
 use super::{Backend, Location, StoredObject, add_listed};
 use crate::error::ArchiveError;
 
-/// The size of a part of a multipart upload. S3 requires at least 5 MiB.
-const PART_BYTES: u64 = 8 * 1024 * 1024;
+/// How often a range is requested if the answer contradicts the listing.
+const READ_ATTEMPTS: u32 = 3;
 /// The maximum length of a prefix. A key has at most 1,024 bytes.
 const MAX_PREFIX_BYTES: usize = 960;
 /// The maximum length of the token with which a listing continues.
@@ -46,7 +54,12 @@ pub(super) fn parse_location(path: &str) -> Result<Location, ArchiveError> {
 }
 
 pub(super) struct S3 {
+    /// A client that sends a checksum with each upload, as Object Lock requires.
     store: AmazonS3,
+    /// The settings of that client, except for the checksum.
+    builder: AmazonS3Builder,
+    /// The client for uploads, once the server has refused one with a checksum and taken it without.
+    without_checksums: OnceLock<AmazonS3>,
     location: Location,
     /// The start of every key: empty, or the prefix and a slash.
     folder: String,
@@ -58,7 +71,10 @@ impl S3 {
     pub(super) fn connect(bucket: &str, prefix: &str, settings: S3Settings) -> Result<Self, ArchiveError> {
         // A caller can build a location without parsing it.
         let location = parse_location(&format!("{bucket}/{prefix}"))?;
-        let store = settings.client(bucket)?;
+        let builder = settings.into_builder(bucket)?;
+        let store = builder.clone().with_checksum_algorithm(Checksum::SHA256).build();
+        let store = store
+            .map_err(|error| ArchiveError::Settings(format!("cannot set up S3: {}", failure::root_cause(&error))))?;
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).thread_name("s3").enable_all().build();
         let runtime = runtime.map_err(|error| ArchiveError::Settings(format!("cannot set up S3: {error}")))?;
@@ -66,6 +82,8 @@ impl S3 {
         let separator = if prefix.is_empty() { "" } else { "/" };
         Ok(Self {
             store,
+            builder,
+            without_checksums: OnceLock::new(),
             location,
             folder: format!("{prefix}{separator}"),
             runtime: Some(runtime),
@@ -79,24 +97,45 @@ impl S3 {
     /// Runs a request. `action` names it in an error.
     fn wait<T>(&self, action: &str, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
         let runtime = self.runtime.as_ref().ok_or(ErrorKind::NotConnected)?;
-        runtime.block_on(request).map_err(|error| http::explain(action, &error))
+        runtime
+            .block_on(request)
+            .map_err(|error| failure::explain(action, &error))
     }
 
-    /// Reads a range of at most `limit` bytes, however many the server sends. Also returns the object's size, or zero
-    /// if the object ends before the range.
-    fn get(&self, name: &str, range: GetRange, limit: u64) -> io::Result<(Vec<u8>, u64)> {
+    /// Reads a range, and returns at most `limit` bytes of it and the object's size.
+    ///
+    /// An answer that is empty or does not state the size counts only if the listing agrees with it. Otherwise a fault
+    /// of the server would look like a truncated file.
+    fn get(&self, name: &str, range: &GetRange, limit: u64) -> io::Result<(Vec<u8>, u64)> {
         let path = self.path(name)?;
-        let read = self.wait(&format!("read {name}"), async {
-            let options = GetOptions::new().with_range(Some(range));
-            let result = self.store.get_opts(&path, options).await?;
-            let (size, mut bytes) = (result.meta.size, Vec::from(result.bytes().await?));
-            bytes.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-            Ok((bytes, size))
-        });
-        match read {
-            Err(error) if error.kind() == http::EMPTY_RANGE => Ok((Vec::new(), 0)),
-            read => read,
+        let listed_size = || {
+            let listed = self.list(name)?.into_iter().find(|object| object.name == name);
+            io::Result::Ok(listed.map(|object| object.bytes))
+        };
+        let ends_before_range = |size: &u64| range.as_range(*size).unwrap_or_default().is_empty();
+        for _ in 0..READ_ATTEMPTS {
+            let read = self.wait(&format!("read {name}"), async {
+                let mut options = GetOptions::new().with_range(Some(range.clone()));
+                options.extensions.insert(Expected::Range(range.clone()));
+                let result = self.store.get_opts(&path, options).await?;
+                let is_stated = result.extensions.get::<AssumedSize>().is_none();
+                let (size, mut bytes) = (result.meta.size, Vec::from(result.bytes().await?));
+                bytes.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
+                Ok((bytes, size, is_stated))
+            });
+            let confirmed = match read {
+                Ok((bytes, size, is_stated)) => (is_stated || listed_size()? == Some(size)).then_some((bytes, size)),
+                Err(error) if error.kind() == failure::EMPTY_RANGE => {
+                    listed_size()?.filter(ends_before_range).map(|size| (Vec::new(), size))
+                }
+                Err(error) => return Err(error),
+            };
+            if let Some(read) = confirmed {
+                return Ok(read);
+            }
         }
+        let text = format!("cannot read {name}: the server's answer to a range request contradicts its listing");
+        Err(io::Error::new(ErrorKind::InvalidData, text))
     }
 }
 
@@ -104,19 +143,22 @@ impl Backend for S3 {
     fn list(&self, prefix: &str) -> io::Result<Vec<StoredObject>> {
         let (prefix, mut objects, mut page_token) = (format!("{}{prefix}", self.folder), Vec::new(), None);
         for number in 0_usize.. {
-            let options = PaginatedListOptions {
+            let mut options = PaginatedListOptions {
                 delimiter: Some("/".into()),
                 page_token: page_token.clone(),
                 ..PaginatedListOptions::default()
             };
-            let page = self.wait("list the files", self.store.list_paginated(Some(&prefix), options))?;
-            for object in page.result.objects {
-                // Some tools create an empty object for the folder itself.
-                if let Some(name) = object.location.as_ref().strip_prefix(&self.folder) {
+            options.extensions.insert(Expected::Listing);
+            let mut listed = self.wait("list the files", self.store.list_paginated(Some(&prefix), options))?;
+            let page: Page = listed.result.extensions.remove().ok_or(ErrorKind::InvalidData)?;
+            for object in page.contents {
+                // Some tools create an empty object for each folder, including the archive's own.
+                let name = object.key.strip_prefix(&self.folder);
+                if let Some(name) = name.filter(|name| !name.is_empty() && !name.contains('/')) {
                     add_listed(&mut objects, name.to_owned(), object.size)?;
                 }
             }
-            let Some(next) = page.page_token.filter(|token| !token.is_empty()) else {
+            let Some(next) = page.next_continuation_token else {
                 return Ok(objects);
             };
             let is_slow = number.saturating_sub(SPARE_PAGES).saturating_mul(FILES_PER_PAGE) > objects.len();
@@ -134,32 +176,15 @@ impl Backend for S3 {
         // HTTP has no empty range.
         let length = range.end.saturating_sub(range.start);
         let end = range.start.saturating_add(length.max(1));
-        Ok(self.get(name, GetRange::Bounded(range.start..end), length)?.0)
+        Ok(self.get(name, &GetRange::Bounded(range.start..end), length)?.0)
     }
 
     fn read_tail(&self, name: &str, length: u64) -> io::Result<(Vec<u8>, u64)> {
-        self.get(name, GetRange::Suffix(length.max(1)), length)
+        self.get(name, &GetRange::Suffix(length.max(1)), length)
     }
 
     fn write(&self, name: &str, contents: &mut dyn Read) -> io::Result<()> {
-        let (path, action) = (self.path(name)?, &format!("write {name}"));
-        let mut next_part = || {
-            let mut part = Vec::new();
-            (&mut *contents).take(PART_BYTES).read_to_end(&mut part).map(|_| part)
-        };
-        let mut part = next_part()?;
-        if u64::try_from(part.len()).is_ok_and(|length| length < PART_BYTES) {
-            return self.wait(action, self.store.put(&path, part.into())).map(drop);
-        }
-        let mut upload = self.wait(action, self.store.put_multipart(&path))?;
-        let send = || {
-            while !part.is_empty() {
-                self.wait(action, upload.put_part(part.into()))?;
-                part = next_part()?;
-            }
-            self.wait(action, upload.complete()).map(drop)
-        };
-        send().inspect_err(|_| drop(self.wait(action, upload.abort())))
+        self.upload(name, contents)
     }
 
     fn delete(&self, name: &str) -> io::Result<()> {

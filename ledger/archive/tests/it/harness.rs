@@ -151,7 +151,7 @@ pub fn directory(path: &Path) -> Arc<dyn Backend> {
     location.connect(|| panic!("a directory needs no settings")).unwrap()
 }
 
-/// Settings that do not depend on the environment.
+/// Settings that do not depend on the environment, with one retry so that a lasting failure shows quickly.
 pub fn settings(endpoint: &str, id: &str, secret: &str) -> S3Settings {
     let (id, secret) = (id.to_owned(), secret.to_owned());
     let mut settings = S3Settings::new(S3Credentials::Key {
@@ -160,6 +160,7 @@ pub fn settings(endpoint: &str, id: &str, secret: &str) -> S3Settings {
         token: None,
     });
     (settings.endpoint, settings.region) = (Some(endpoint.to_owned()), "us-east-1".to_owned());
+    settings.retries = 1;
     settings
 }
 

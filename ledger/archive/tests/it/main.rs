@@ -29,4 +29,6 @@ mod names;
 mod round_trip;
 mod s3;
 mod s3_answers;
+mod s3_faults;
+mod storage_faults;
 mod writers;

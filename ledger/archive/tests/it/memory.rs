@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use quipu_archive::{Backend, StoredObject};
+use quipu_archive::{Backend, MANIFEST_FILE, StoredObject};
 
 use crate::harness::Chain;
 
@@ -21,6 +21,28 @@ pub struct Contents {
     pub forbids_deletion: bool,
     /// Whether a segment that is written gets a changed byte in its first frame.
     pub corrupts: bool,
+    /// Files that a listing omits.
+    pub unlisted: Vec<String>,
+    /// A file that a read does not find.
+    pub unreadable: Option<String>,
+    /// The number of reads before a single one that returns changed bytes.
+    pub garbles_after: Option<usize>,
+    pub manifest_writes: u64,
+}
+
+impl Contents {
+    fn read(&mut self, name: &str) -> io::Result<Vec<u8>> {
+        let bytes = self
+            .files
+            .get(name)
+            .filter(|_| self.unreadable.as_deref() != Some(name));
+        let mut bytes = bytes.ok_or(ErrorKind::NotFound)?.clone();
+        if self.garbles_after == Some(0) {
+            bytes[40..].reverse();
+        }
+        self.garbles_after = self.garbles_after.and_then(|reads| reads.checked_sub(1));
+        Ok(bytes)
+    }
 }
 
 impl Memory {
@@ -66,27 +88,25 @@ impl Backend for Memory {
             name: name.clone(),
             bytes: bytes.len() as u64,
         };
+        let contents = self.call()?;
         // No order is promised.
-        Ok(self
-            .call()?
+        Ok(contents
             .files
             .iter()
             .rev()
-            .filter(|(name, _)| name.starts_with(prefix))
+            .filter(|(name, _)| name.starts_with(prefix) && !contents.unlisted.contains(name))
             .map(object)
             .collect())
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
-        let contents = self.call()?;
-        let bytes = contents.files.get(name).ok_or(ErrorKind::NotFound)?;
+        let bytes = self.call()?.read(name)?;
         let at = |offset: u64| bytes.len().min(offset as usize);
         Ok(bytes[at(range.start)..at(range.end)].to_vec())
     }
 
     fn read_tail(&self, name: &str, length: u64) -> io::Result<(Vec<u8>, u64)> {
-        let contents = self.call()?;
-        let bytes = contents.files.get(name).ok_or(ErrorKind::NotFound)?;
+        let bytes = self.call()?.read(name)?;
         Ok((
             bytes[bytes.len().saturating_sub(length as usize)..].to_vec(),
             bytes.len() as u64,
@@ -99,6 +119,7 @@ impl Backend for Memory {
         if contents.corrupts && name.ends_with(".qseg") {
             bytes[40] ^= 1;
         }
+        contents.manifest_writes += u64::from(name == MANIFEST_FILE);
         contents.files.insert(name.to_owned(), bytes);
         Ok(())
     }
@@ -106,7 +127,7 @@ impl Backend for Memory {
     fn delete(&self, name: &str) -> io::Result<()> {
         let mut contents = self.call()?;
         if contents.forbids_deletion {
-            return Err(ErrorKind::PermissionDenied.into());
+            return Err(io::Error::other("the file is write-once"));
         }
         contents.files.remove(name).map(drop).ok_or(ErrorKind::NotFound.into())
     }

@@ -1,32 +1,21 @@
 //! The S3 backend against answers that the real server does not give, from a scripted one.
 
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
-use std::net::TcpListener;
+use std::io::{self, ErrorKind, Read as _};
 use std::sync::Arc;
-use std::thread;
 
 use proptest::prelude::*;
 use quipu_archive::{Archive, ArchiveError, Backend, Location, S3Credentials};
+use quipu_testkit::ScriptedServer;
 
 use crate::harness::{connect, files, settings};
 
 /// Starts a server that gives the status and the body of `answer(N)` to request number N. Returns its URL.
 fn serve(answer: impl Fn(usize) -> (u16, String) + Send + 'static) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    thread::spawn(move || {
-        for (number, mut stream) in listener.incoming().flatten().enumerate() {
-            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-            lines.take_while(|line| !line.is_empty()).for_each(drop);
-            let (status, body) = answer(number);
-            let head = format!(
-                "HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
-                body.len()
-            );
-            let _client_may_leave = stream.write_all((head + &body).as_bytes());
-        }
+    let server = ScriptedServer::start(move |number, _| {
+        let (status, body) = answer(number);
+        Some(ScriptedServer::answer(status, "", &body))
     });
-    endpoint
+    server.unwrap().endpoint
 }
 
 fn scripted(answer: impl Fn(usize) -> (u16, String) + Send + 'static) -> Arc<dyn Backend> {
@@ -115,14 +104,6 @@ fn an_answer_has_a_size_limit() {
 }
 
 #[test]
-fn an_empty_answer_to_a_range_request_is_an_empty_file() {
-    assert_eq!(
-        scripted(|_| (200, String::new())).read_tail("empty", 10).unwrap(),
-        (vec![], 0)
-    );
-}
-
-#[test]
 fn no_settings_cause_a_panic() {
     // Only the path of the endpoint varies, so every request goes to this server.
     let endpoint = serve(|_| page(&[], ""));
@@ -131,9 +112,10 @@ fn no_settings_cause_a_panic() {
         failure_persistence: None,
         ..ProptestConfig::default()
     };
-    proptest!(config, |([path, prefix, region, id, secret, token] in prop::array::uniform6(text()))| {
+    proptest!(config, |([path, prefix, region, id, secret, token, kms] in prop::array::uniform7(text()))| {
         let mut settings = settings(&format!("{endpoint}/{path}"), "", "");
         (settings.region, settings.credentials) = (region, S3Credentials::Key { id, secret, token: Some(token) });
+        settings.kms_key_id = Some(kms);
         let location = Location::S3 { bucket: "bucket".to_owned(), prefix };
         match location.connect(|| Ok(settings)) {
             Ok(backend) => {

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quipu_archive::{Archive, ArchiveError, Segment, SegmentLength, SegmentName, directory_backend};
+use quipu_archive::{Archive, ArchiveError, Segment, SegmentLength, SegmentName, directory_backend, sync_directory};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_crypto::key::PublicKey;
@@ -315,7 +315,7 @@ impl Upload<'_> {
         }
         let commit = || {
             fs::rename(self.path(), self.store.dir.join(self.name.to_string()))?;
-            File::open(&self.store.dir)?.sync_all()?;
+            sync_directory(&self.store.dir)?;
             let copy = StoredCopy {
                 held,
                 is_damaged: false,
