@@ -178,7 +178,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}
             exp_annotations: {summary: a is close to its limit of open files}
-  # The archive of a fails, that of b hangs, and c is waiting to store a large incomplete segment.
+  # The archive of a fails, that of b is too slow, and c is waiting to store a large incomplete segment.
   - interval: 1m
     input_series:
       - {series: 'quipu_archive_failing{instance="a"}', values: "1x20"}
@@ -191,8 +191,8 @@ tests:
       - {series: 'quipu_archive_reads_total{instance="c", result="failed"}', values: "3x20"}
       - {series: 'quipu_archive_reads_total{instance="c", result="fetched"}', values: "0+9x20"}
     alert_rule_test:
-      - {eval_time: 10m, alertname: QuipuArchiveLags}
-      - eval_time: 18m
+      - {eval_time: 4m, alertname: QuipuArchiveLags}
+      - eval_time: 6m
         alertname: QuipuArchiveLags
         exp_alerts:
           - exp_labels: {instance: a, severity: warning}

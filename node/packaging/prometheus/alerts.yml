@@ -101,7 +101,7 @@ groups:
       # A node stores a large incomplete segment only once an hour.
       - alert: QuipuArchiveLags
         expr: quipu_archive_failing == 1 or quipu_archive_lag_seconds > 7200
-        for: 15m
+        for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} is not archiving its blocks"}
       - alert: QuipuArchiveReadsFail

@@ -69,6 +69,14 @@ fn check_live_network(root: &Path, tools: &Tools, quipu: &Path, folder: &Path) -
         Ok(())
     };
     run(&["network", "up", "--nodes", "3", "--detach"])?;
+    // Only a node with an archive has the metrics of the archive's panels.
+    run(&["network", "down"])?;
+    let config = network.join("node1/node.toml");
+    std::fs::write(
+        &config,
+        std::fs::read_to_string(&config)? + "\n[archive]\nplace = 'archive'\n",
+    )?;
+    run(&["network", "up", "--detach"])?;
     let targets = ["node1", "node2", "node3"].map(|node| operations_address(&network.join(node)));
     let targets = targets.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
     let address = quipu_testkit::reserve_address().to_string();
