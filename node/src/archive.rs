@@ -1,6 +1,6 @@
 //! The node's use of its archive: copying blocks to it, checking them before pruning, and reading them back.
 //!
-//! Any call to the storage may hang for ever. Only the archiver, the pruner and the reader's own threads make such
+//! Any call to the storage may take minutes. Only the archiver, the pruner and the reader's own threads make such
 //! calls, and neither startup nor shutdown waits for them.
 
 mod archiver;

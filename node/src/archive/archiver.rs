@@ -24,12 +24,14 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The pause between two listings is at least this many times as long as a listing takes.
 const LISTING_PAUSE_FACTOR: u32 = 100;
-/// The upper limit of that pause, because a listing takes as long as the storage hangs.
+/// The upper limit of that pause, because failing storage can make a listing very slow.
 const MAX_LISTING_PAUSE: Duration = Duration::from_secs(3600);
 /// An incomplete segment with up to this many bytes of blocks is stored at every interval.
 const SMALL_SEGMENT_BYTES: usize = 4 * 1024 * 1024;
 /// The longest time for which a larger one is not stored.
 const MAX_FLUSH_DELAY: Duration = Duration::from_secs(3600);
+/// How often the manifest is read while there is nothing to archive, so that failed storage is still noticed.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 const RESUMED: &str = "archiving has resumed";
 
 /// Follows the executed chain with an [`ArchiveWriter`].
@@ -70,6 +72,7 @@ impl Archiver {
         self.archive.stats.set_archived(writer.stored());
         let mut tail = ShortSegment::resumed(&writer)?;
         let mut listed = (Instant::now(), self.interval());
+        let mut probed_at = Instant::now();
         loop {
             if listed.0.elapsed() >= listed.1 {
                 let started = Instant::now();
@@ -81,9 +84,10 @@ impl Archiver {
             let certificate = self.store.newest_certificate()?;
             let executed = self.store.view()?.height();
             self.check_same_chain(&writer, executed)?;
-            if writer.stored() < Some(executed) {
+            if writer.stored() < Some(executed) || probed_at.elapsed() >= PROBE_INTERVAL {
                 // A segment must not be written to a place that has lost its manifest, such as an empty mount point.
                 Archive::open(Arc::clone(&backend))?;
+                probed_at = Instant::now();
             }
             while writer.next_height() <= executed {
                 self.push_next(&mut writer, &mut tail)?;

@@ -28,6 +28,8 @@ const CACHED_SEGMENTS: usize = 32;
 /// The time limit while the archive does not answer. Clients try another node after one second, and should get the
 /// reason before that.
 const STALLED_TIMEOUT: Duration = Duration::from_millis(500);
+/// The most retries of a request to S3, so that a client gets the cause of a failure before its time is up.
+const MAX_S3_RETRIES: u8 = 2;
 
 /// The archive as the source of pruned blocks.
 pub(crate) struct CachingReader {
@@ -52,7 +54,9 @@ struct Job {
 
 impl CachingReader {
     /// Creates the reader, and starts its threads with `spawn`.
-    pub(crate) fn start(archive: NodeArchive, spawn: impl Fn(Box<dyn FnOnce() + Send>)) -> Arc<Self> {
+    pub(crate) fn start(mut archive: NodeArchive, spawn: impl Fn(Box<dyn FnOnce() + Send>)) -> Arc<Self> {
+        let retries = &mut Arc::make_mut(&mut archive.config).s3_retries;
+        *retries = Some(retries.unwrap_or(u8::MAX).min(MAX_S3_RETRIES));
         let cache_bytes = usize::try_from(archive.config.cache_mib << 20).unwrap_or(usize::MAX);
         let reader = Arc::new(Self {
             archive,

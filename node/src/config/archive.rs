@@ -6,8 +6,12 @@ use std::io::Read as _;
 use std::ops::RangeInclusive;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use quipu_archive::{ArchiveError, Backend, Location, S3Credentials, S3Settings, SegmentLength};
+use quipu_archive::{
+    ArchiveError, Backend, Location, S3Addressing, S3Credentials, S3Encryption, S3Settings, SegmentLength,
+    directory_backend_with_timeout,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{DATA_DIR, InvalidSetting, SCRUB_DIR, STATE_SYNC_DIR};
@@ -42,6 +46,10 @@ pub struct ArchiveConfig {
     /// must be of different organisations, as far as the network has that many with members.
     #[serde(default = "default_ring_copies")]
     pub ring_copies: u64,
+    /// With a directory, how long the file system may take for one read or for writing 8 MiB before it counts as hung,
+    /// in seconds: 1 to 3600. If omitted, 60.
+    #[serde(default)]
+    pub directory_timeout_seconds: Option<u64>,
     /// URL of an S3-compatible server. If omitted, `AWS_ENDPOINT_URL` applies, or else Amazon S3.
     #[serde(default)]
     pub s3_endpoint: Option<String>,
@@ -56,6 +64,22 @@ pub struct ArchiveConfig {
     /// is resolved against the node's directory. If omitted, these environment variables apply.
     #[serde(default)]
     pub s3_credentials_file: Option<PathBuf>,
+    /// Time limit of one request to S3, in seconds: 1 to 600. It must allow for uploading 8 MiB. If omitted, 30.
+    #[serde(default)]
+    pub s3_timeout_seconds: Option<u64>,
+    /// How often a request is [retried](object-stores.md#retries) after a transient failure: 0 to 255. If omitted, 10.
+    #[serde(default)]
+    pub s3_retries: Option<u8>,
+    /// Where requests name the bucket: `path`, or `virtual` (in the host name). If omitted, `virtual` for Amazon S3 if
+    /// the bucket's name allows it, and `path` with an endpoint.
+    #[serde(default)]
+    pub s3_addressing: Option<S3Addressing>,
+    /// Server-side encryption of uploads: `AES256`, `aws:kms` or `aws:kms:dsse`. If omitted, the bucket's default.
+    #[serde(default)]
+    pub s3_sse: Option<S3Encryption>,
+    /// Id, alias or ARN of the KMS key for uploads. Without `s3_sse`, it implies `aws:kms`.
+    #[serde(default)]
+    pub s3_sse_kms_key_id: Option<String>,
 }
 
 /// How requests to S3 are signed.
@@ -94,7 +118,11 @@ impl ArchiveConfig {
     /// # Errors
     /// If the settings or the credentials are not usable, or the place is a ring. The message never contains a secret.
     pub fn connect(&self, dir: &Path) -> Result<Arc<dyn Backend>, ArchiveError> {
-        self.location(dir)?.connect(|| {
+        let location = self.location(dir)?;
+        if let (Location::Directory(path), Some(seconds)) = (&location, self.directory_timeout_seconds) {
+            return Ok(directory_backend_with_timeout(path, Duration::from_secs(seconds)));
+        }
+        location.connect(|| {
             let mut settings = S3Settings::new(match (self.s3_credentials, &self.s3_credentials_file) {
                 (CredentialsKind::Key, Some(file)) => read_credentials(&dir.join(file))?,
                 (CredentialsKind::Key, None) => S3Credentials::from_env()?,
@@ -103,6 +131,10 @@ impl ArchiveConfig {
             });
             settings.endpoint = self.s3_endpoint.clone().or(settings.endpoint);
             settings.region = self.s3_region.clone().unwrap_or(settings.region);
+            settings.timeout = self.s3_timeout_seconds.map_or(settings.timeout, Duration::from_secs);
+            settings.retries = self.s3_retries.unwrap_or(settings.retries);
+            (settings.addressing, settings.encryption) = (self.s3_addressing, self.s3_sse);
+            settings.kms_key_id.clone_from(&self.s3_sse_kms_key_id);
             Ok(settings)
         })
     }
@@ -134,6 +166,12 @@ impl ArchiveConfig {
         check_range("archive.read_timeout_ms", self.read_timeout_ms, 100..=60_000)?;
         check_range("archive.cache_mib", self.cache_mib, 8..=1024 * 1024)?;
         check_range("archive.ring_copies", self.ring_copies, 1..=default_ring_copies())?;
+        if let Some(seconds) = self.directory_timeout_seconds {
+            check_range("archive.directory_timeout_seconds", seconds, 1..=3_600)?;
+        }
+        if let Some(seconds) = self.s3_timeout_seconds {
+            check_range("archive.s3_timeout_seconds", seconds, 1..=600)?;
+        }
         self.segment_length()
             .map_err(|error| invalid("segment_blocks", error))?;
         match self.location(dir).map_err(|error| invalid("place", error))? {
@@ -169,7 +207,12 @@ impl ArchiveConfig {
         let has_s3_settings = self.s3_endpoint.is_some()
             || self.s3_region.is_some()
             || self.s3_credentials != CredentialsKind::Key
-            || self.s3_credentials_file.is_some();
+            || self.s3_credentials_file.is_some()
+            || self.s3_timeout_seconds.is_some()
+            || self.s3_retries.is_some()
+            || self.s3_addressing.is_some()
+            || self.s3_sse.is_some()
+            || self.s3_sse_kms_key_id.is_some();
         if has_s3_settings {
             let reason = format!("it is {kind}, but there are s3_ settings; write s3://BUCKET/PREFIX or remove them");
             return Err(invalid("place", reason));
@@ -265,6 +308,13 @@ mod tests {
         );
         for (section, named) in [
             ("", "place"),
+            (
+                "place = 'old'\ndirectory_timeout_seconds = 0",
+                "archive.directory_timeout",
+            ),
+            ("place = 'old'\ns3_sse = 'aws:kms'", "s3_ settings"),
+            ("place = 's3://old'\ns3_sse = 'kms'", "aws:kms"),
+            ("place = 's3://old'\ns3_timeout_seconds = 601", "archive.s3_timeout"),
             ("place = ''", "archive.place"),
             ("place = 'gs://old'", "archive.place"),
             ("place = '~/old'", "full path"),

@@ -47,7 +47,8 @@ pub(crate) struct Failures(Mutex<FailureState>);
 #[derive(Debug, Default)]
 struct FailureState {
     count: u64,
-    is_failing: bool,
+    /// The error of the last attempt, if that failed.
+    error: Option<String>,
     logged_at: Option<Instant>,
 }
 
@@ -56,7 +57,7 @@ impl Failures {
     pub(crate) fn record(&self, consequence: &str, error: &dyn Display) {
         let mut state = self.0.lock();
         state.count = state.count.saturating_add(1);
-        state.is_failing = true;
+        state.error = Some(error.to_string());
         if state.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             state.logged_at = Some(Instant::now());
             tracing::error!(%error, failures = state.count, "{consequence}");
@@ -67,7 +68,7 @@ impl Failures {
     /// at once.
     pub(crate) fn clear(&self, recovery: &str) {
         let mut state = self.0.lock();
-        if std::mem::take(&mut state.is_failing) {
+        if state.error.take().is_some() {
             state.logged_at = None;
             tracing::info!("{recovery}");
         }
@@ -78,6 +79,10 @@ impl Failures {
     }
 
     pub(crate) fn is_failing(&self) -> bool {
-        self.0.lock().is_failing
+        self.0.lock().error.is_some()
+    }
+
+    pub(crate) fn error(&self) -> Option<String> {
+        self.0.lock().error.clone()
     }
 }

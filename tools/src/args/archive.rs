@@ -1,11 +1,13 @@
 //! The options with which commands reach an archive, and the hints for its errors.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quipu_archive::{ArchiveError, Location, MANIFEST_FILE, S3Credentials, S3Settings};
+use quipu_archive::{ArchiveError, Location, MANIFEST_FILE, S3Addressing, S3Credentials, S3Encryption, S3Settings};
 use quipu_ledger::verify::{self, AuditFinding, FindingKind, FindingLocation};
+use serde::de::{DeserializeOwned, value};
 
 use crate::error::{CliError, ExitKind};
 use crate::output::format::read_duration;
@@ -28,6 +30,24 @@ pub(crate) struct S3Args {
     /// The time limit of one request (default: 30s).
     #[arg(long, help_heading = S3_HEADING, value_name = "TIME", value_parser = read_duration)]
     s3_timeout: Option<Duration>,
+    /// How often to retry a request after a transient failure (default: 10).
+    #[arg(long, help_heading = S3_HEADING, value_name = "N")]
+    s3_retries: Option<u8>,
+    /// Where requests name the bucket: path, or virtual for virtual-hosted addresses (default: virtual for Amazon S3, and
+    /// path with an endpoint).
+    #[arg(long, help_heading = S3_HEADING, value_name = "STYLE", value_parser = read_variant::<S3Addressing>)]
+    s3_addressing: Option<S3Addressing>,
+    /// The server-side encryption of uploads: AES256, aws:kms or aws:kms:dsse (default: the bucket's).
+    #[arg(long, help_heading = S3_HEADING, value_name = "KIND", value_parser = read_variant::<S3Encryption>)]
+    s3_sse: Option<S3Encryption>,
+    /// The id, alias or ARN of the KMS key for uploads. Without --s3-sse, it implies aws:kms.
+    #[arg(long, help_heading = S3_HEADING, value_name = "KEY")]
+    s3_sse_kms_key_id: Option<String>,
+}
+
+/// Parses a variant of an enum as `node.toml` spells it.
+fn read_variant<T: DeserializeOwned>(text: &str) -> Result<T, value::Error> {
+    T::deserialize(value::StrDeserializer::new(text))
 }
 
 /// The command-line form of [`S3Credentials`].
@@ -52,21 +72,46 @@ impl S3Args {
         settings.endpoint = self.s3_endpoint.clone().or(settings.endpoint);
         settings.region = self.s3_region.clone().unwrap_or(settings.region);
         settings.timeout = self.s3_timeout.unwrap_or(settings.timeout);
+        settings.retries = self.s3_retries.unwrap_or(settings.retries);
+        (settings.addressing, settings.encryption) = (self.s3_addressing, self.s3_sse);
+        settings.kms_key_id.clone_from(&self.s3_sse_kms_key_id);
         Ok(settings)
+    }
+}
+
+/// Fails if `text` is a path on a mount that hangs or has lost its server. Call it before any use of the path that has
+/// no time limit.
+pub(crate) fn check_mount(text: &str) -> Result<(), ArchiveError> {
+    let Ok(location @ Location::Directory(_)) = Location::parse(text) else {
+        return Ok(());
+    };
+    let backend = location.connect(|| Ok(S3Settings::new(S3Credentials::Anonymous)))?;
+    let failures = [
+        ErrorKind::TimedOut,
+        ErrorKind::StaleNetworkFileHandle,
+        ErrorKind::NotConnected,
+    ];
+    match backend.list(MANIFEST_FILE) {
+        Err(error) if failures.contains(&error.kind()) => Err(ArchiveError::Unavailable {
+            place: text.to_owned(),
+            error,
+        }),
+        _ => Ok(()),
     }
 }
 
 /// Whether a command's source names an archive: it is a URL, or a directory with a manifest or a segment. An archive
 /// that has lost its manifest is thus reported as damaged, and not as something else. A directory that also has a store
 /// is no archive, so that added files cannot keep the store from being verified.
-pub(crate) fn is_archive(text: &str) -> bool {
+pub(crate) fn is_archive(text: &str) -> Result<bool, ArchiveError> {
+    check_mount(text)?;
     let Ok(Location::Directory(dir)) = Location::parse(text) else {
-        return !text.is_empty();
+        return Ok(!text.is_empty());
     };
     let is_part = |entry: fs::DirEntry| {
         entry.file_name() == MANIFEST_FILE || entry.path().extension().is_some_and(|extension| extension == "qseg")
     };
-    fs::read_dir(&dir).is_ok_and(|entries| entries.flatten().any(is_part)) && !verify::has_store(&dir)
+    Ok(fs::read_dir(&dir).is_ok_and(|entries| entries.flatten().any(is_part)) && !verify::has_store(&dir))
 }
 
 /// What the owner of an archive should do about a finding.

@@ -454,6 +454,6 @@ fn an_archive_in_s3_survives_a_killed_writer() {
     }
     assert!(!network.path("refused").exists());
     server.pause();
-    let silent = s3(&format!("{verify} --s3-timeout 100ms")).expect(1);
+    let silent = s3(&format!("{verify} --s3-timeout 100ms --s3-retries 1")).expect(1);
     assert_eq!(silent.error().0, "archive_unavailable");
 }

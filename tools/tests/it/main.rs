@@ -30,6 +30,7 @@ mod site;
 // Tests.
 mod addresses;
 mod archive;
+mod archive_storage;
 mod assets;
 mod audit;
 mod backup;

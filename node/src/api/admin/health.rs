@@ -70,7 +70,7 @@ impl NodeHandles {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedCheck {
     /// The name of the check: `start`, `loop`, `membership`, `disk`, `leader` or `lag`; in a warning, `clock`,
-    /// `chain_time` or `fork`.
+    /// `chain_time`, `fork` or `archive`.
     pub part: &'static str,
     /// A human-readable explanation.
     pub reason: String,
@@ -162,7 +162,12 @@ impl Health {
             );
             FailedCheck::new("fork", text)
         });
-        chain.into_iter().chain(clock).chain(fork).collect()
+        let archive = status
+            .archive
+            .get()
+            .and_then(|archive| archive.writes.error().or_else(|| archive.checks.error()));
+        let archive = archive.map(|error| FailedCheck::new("archive", error));
+        chain.into_iter().chain(clock).chain(fork).chain(archive).collect()
     }
 
     /// The readiness check: whether clients should be sent to this node.

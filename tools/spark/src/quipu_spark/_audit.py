@@ -37,7 +37,16 @@ MAP_TASKS_PER_PARTITION = 4
 S3_PLACE_VARIABLES = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_REGION", "AWS_DEFAULT_REGION")
 S3_KEY_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
 # The options that `quipu audit` gets unchanged.
-PASSED_ON = ("expect", "max_findings", "s3_endpoint", "s3_region", "s3_credentials", "s3_timeout")
+PASSED_ON = (
+    "expect",
+    "max_findings",
+    "s3_endpoint",
+    "s3_region",
+    "s3_credentials",
+    "s3_timeout",
+    "s3_retries",
+    "s3_addressing",
+)
 
 StrPath = str | os.PathLike[str]
 
@@ -54,6 +63,8 @@ class Options(TypedDict, total=False):
     s3_region: str | None
     s3_credentials: Literal["key", "role", "anonymous"] | None
     s3_timeout: str | None
+    s3_retries: int | None
+    s3_addressing: Literal["path", "virtual"] | None
 
 
 @dataclass(frozen=True)

@@ -84,6 +84,8 @@ def _parser() -> _Parser:
     add("--s3-region", metavar="REGION", help="the bucket's region (default: AWS_REGION, or else us-east-1)")
     add("--s3-credentials", choices=["key", "role", "anonymous"], help="how to sign requests (default: key)")
     add("--s3-timeout", metavar="TIME", help="the time limit of one request")
+    add("--s3-retries", metavar="N", type=int, help="how often to retry a request after a transient failure")
+    add("--s3-addressing", choices=["path", "virtual"], help="whether the path or the host name has the bucket")
     return parser
 
 

@@ -82,7 +82,8 @@ impl Export {
         require_one_ledger(&self.source, each_node_hint)?;
         let sink = ExportSink::open(self.out.as_deref(), self.format == ExportFormat::Ndjson)?;
         let is_contact = |name: &str| name.contains('@') && name.contains(':') && !self.source.exists();
-        let Some(name) = name.filter(|name| is_archive(name) || is_contact(name)) else {
+        let in_archive = name.map_or(Ok(false), is_archive)?;
+        let Some(name) = name.filter(|name| in_archive || is_contact(name)) else {
             return self.export_store(sink, output);
         };
         let source = self.access.open(name, global, output)?;

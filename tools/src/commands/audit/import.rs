@@ -56,7 +56,10 @@ impl Import {
         if !staging.is_vacant(&[]).map_err(create_error)? {
             return Err(exists_error());
         }
-        let place = self.file.to_str().filter(|text| is_archive(text));
+        let place = match self.file.to_str() {
+            Some(text) if is_archive(text)? => Some(text),
+            _ => None,
+        };
         let audit = self.against.verify(output, |genesis, progress| {
             let (dir, options) = (staging.path(), self.against.options());
             match place {

@@ -110,7 +110,7 @@ impl Audit {
     /// Explains the mistake of giving `audit` another kind of copy, which `verify` would accept.
     fn open_error(&self, error: AuditError) -> CliError {
         let path = Path::new(&self.archive);
-        if is_archive(&self.archive) || !(path.is_file() || verify::has_store(path)) {
+        if is_archive(&self.archive).unwrap_or(true) || !(path.is_file() || verify::has_store(path)) {
             return error.into();
         }
         CliError::general("no_archive", format!("{} is not an archive", self.archive))

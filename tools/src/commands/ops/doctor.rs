@@ -3,6 +3,7 @@
 //! It is safe to run on a running node. Its only write to the node's disk is a small temporary file for measuring fsync
 //! latency. A failed check skips only the checks that depend on it.
 
+mod archive;
 mod disk;
 mod host;
 mod links;
@@ -20,7 +21,7 @@ use crate::error::{CliError, UPGRADE_HINT};
 use crate::output::Output;
 use crate::session::ledgers::shard_dirs;
 
-/// Check a node's configuration, disk, limits, clock, peers and links, and suggest fixes.
+/// Check a node's configuration, disk, archive, limits, clock, peers and links, and suggest fixes.
 #[derive(Args, Debug)]
 pub(crate) struct Doctor {
     /// The node's directory; the node may be running or stopped. With the directory of a sharded development network,
@@ -151,6 +152,7 @@ impl Doctor {
         let config = prepared.as_ref().ok().map(|prepared| &prepared.config);
         diagnoses.extend(host::run_checks(config, &self.dir.join(start::LOCK_FILE)));
         if let Ok(prepared) = &prepared {
+            diagnoses.extend(archive::run_check(prepared, self.passphrase.as_deref(), running));
             diagnoses.extend(disk::run_checks(prepared, running));
             diagnoses.extend(peers::run_checks(
                 prepared,

@@ -53,6 +53,9 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     let address = |peer: usize| text(&up["archive_peers"][peer - 1]["address"]);
     let segments: usize = text(&wait_for_copies(&network, 3, last)["segments"]).parse().unwrap();
     assert!(segments >= 4, "{segments}");
+    wait_until("doctor reads the ring", || {
+        network.run("doctor node1").out.contains("has blocks 0 to")
+    });
     assert!(
         network
             .run("network up --archive-peers 2 --detach")

@@ -161,17 +161,22 @@ pub(crate) fn http_get(address: &str, path: &str) -> String {
     response
 }
 
-/// Compiles `surroundings.c` into `dir`, and returns the variables with which a process takes its wall clock offset
-/// and its DNS answers from the files `clock` and `hosts` there.
-pub(crate) fn surroundings(dir: &Path) -> Variables {
-    let library = dir.join("surroundings.so");
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/site/surroundings.c");
+/// Compiles the C file `name` of this folder into a shared library in `dir`, and returns its path.
+pub(crate) fn compile_library(dir: &Path, name: &str) -> String {
+    let library = dir.join(format!("{name}.so"));
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/it/site/{name}.c"));
     let mut compile = Command::new("cc");
     compile.args(["-shared", "-fPIC", "-Wall", "-Wextra", "-Werror", "-o"]);
     said(compile.arg(&library).arg(source).arg("-ldl")).expect(0);
+    library.display().to_string()
+}
+
+/// Compiles `surroundings.c` into `dir`, and returns the variables with which a process takes its wall clock offset
+/// and its DNS answers from the files `clock` and `hosts` there.
+pub(crate) fn surroundings(dir: &Path) -> Variables {
     let path = |name: &str| dir.join(name).display().to_string();
     vec![
-        ("LD_PRELOAD", path("surroundings.so")),
+        ("LD_PRELOAD", compile_library(dir, "surroundings")),
         ("TEST_CLOCK_FILE", path("clock")),
         ("TEST_HOSTS_FILE", path("hosts")),
     ]

@@ -9,6 +9,7 @@ use quipu_ledger::verify::{self, AuditFinding, FindingKind, FindingLocation};
 use serde_json::{Value, json};
 
 use crate::args::GlobalArgs;
+use crate::args::archive::check_mount;
 use crate::commands::audit::source::{ChainSource, SourceArgs};
 use crate::error::CliError;
 use crate::output::Output;
@@ -42,6 +43,7 @@ struct Summary {
 
 impl Create {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        check_mount(&self.to)?;
         // `verify` and `import` would not see an archive there.
         if verify::has_store(Path::new(&self.to)) {
             let text = format!("{} holds a node's data, so it cannot hold an archive", self.to);
@@ -90,7 +92,7 @@ fn update(archive: &Archive, source: &ChainSource, output: Output) -> Result<Sum
         segments = segments.saturating_add(writer.totals().segments);
         bytes = bytes.saturating_add(writer.totals().bytes);
         if is_at_end {
-            let after = archive.list()?;
+            let after = writer.archive().list()?;
             return Ok(Summary {
                 before,
                 after,

@@ -30,7 +30,7 @@ pub(super) fn open(
     output: Output,
 ) -> Result<ChainSource, CliError> {
     let (path, locator) = (Path::new(text), Locator { args, global });
-    if is_archive(text) {
+    if is_archive(text)? {
         ChainSource::of_archive(args.archives(global, output).open(text)?)
     } else if path.is_dir() {
         require_one_ledger(path, each_node_hint)?;

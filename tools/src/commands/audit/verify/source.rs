@@ -40,7 +40,7 @@ impl ChainLocation {
         let path = PathBuf::from(text);
         let mut nodes = genesis.membership().nodes.iter();
         Ok(match nodes.find(|node| node.name == text) {
-            _ if is_archive(text) => Self::Archive(archives.connect(text)?),
+            _ if is_archive(text)? => Self::Archive(archives.connect(text)?),
             _ if path.is_dir() => Self::Copy(path),
             _ if path.exists() => Self::Export(path),
             Some(node) => Self::Node(node.into()),
