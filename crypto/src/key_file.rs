@@ -8,7 +8,7 @@ mod format;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use ed25519_dalek::pkcs8::KeypairBytes;
@@ -27,8 +27,8 @@ use crate::random::{self, RandomError};
 /// contain certificates.
 const MAX_FILE: usize = 256 * 1024;
 
-/// Mode bits that a secret key file must not have: write and execute for the group, and any for other users.
-const FORBIDDEN_MODE_BITS: u32 = 0o037;
+/// Mode bits that a secret key file must not have: execute for the group, and any for other users.
+const FORBIDDEN_MODE_BITS: u32 = 0o017;
 
 /// The scrypt parameters (N, r, p) for new files: 16 MiB and five passes, one of OWASP's equivalent recommendations.
 /// OpenSSL refuses to use more than 32 MiB, so the cost comes from extra passes instead of more memory.
@@ -66,9 +66,10 @@ pub enum KeyFileError {
         /// The rejected path.
         path: PathBuf,
     },
-    /// Other users have access, or the group has more than read access.
+    /// Other users have access, or the group may execute the file.
     #[error(
-        "{}: key file permissions are too open (mode {mode:04o}); run: chmod 600 {}",
+        "{}: key file permissions are too open (mode {mode:04o}); run: chmod 600 {} \
+         (for a Kubernetes secret, set defaultMode: 0440 and an fsGroup)",
         path.display(), path.display()
     )]
     OpenToOthers {
@@ -217,8 +218,8 @@ pub fn read_public(path: &Path) -> Result<Option<PublicKey>, KeyFileError> {
     }
 }
 
-/// Whether a file with this mode may contain a secret key: its group may read it, and other users have no access.
-/// Kubernetes mounts secrets with mode 0440 if a pod has an `fsGroup`.
+/// Whether a file with this mode may contain a secret key: its group may read and write it, and other users have no
+/// access. If a pod has an `fsGroup`, Kubernetes turns 0400 into 0440 in a secret, and 0600 into 0660 on a volume.
 #[must_use]
 pub const fn is_private_mode(mode: u32) -> bool {
     mode & FORBIDDEN_MODE_BITS == 0
@@ -287,6 +288,19 @@ fn read_private(path: &Path) -> Result<(Zeroizing<Vec<u8>>, bool), KeyFileError>
     }
 }
 
+/// Adds a file's mode and owner to a "permission denied" error.
+fn explain_denial(error: io::Error, file: &fs::Metadata) -> io::Error {
+    if error.kind() != io::ErrorKind::PermissionDenied {
+        return error;
+    }
+    let (mode, user, group) = (file.mode() & 0o7777, file.uid(), file.gid());
+    let text = format!(
+        "{error}; it has mode {mode:04o}, user {user} and group {group}; let this process's user or group read it \
+         (in Kubernetes, set an fsGroup)"
+    );
+    io::Error::new(error.kind(), text)
+}
+
 /// Returns the parsed content of a file and its permission bits.
 fn read_content(path: &Path) -> Result<(KeyFileContent, u32), KeyFileError> {
     let io = |source: io::Error| match source.kind() {
@@ -299,10 +313,11 @@ fn read_content(path: &Path) -> Result<(KeyFileContent, u32), KeyFileError> {
     };
     // Check the file type before opening, because opening a FIFO blocks until it has a writer. The mode is read from
     // the open handle, so it belongs to the file that is actually read.
-    if !fs::metadata(path).map_err(io)?.is_file() {
+    let metadata = fs::metadata(path).map_err(io)?;
+    if !metadata.is_file() {
         return Err(KeyFileError::NotAFile { path: path.to_owned() });
     }
-    let file = File::open(path).map_err(io)?;
+    let file = File::open(path).map_err(|error| io(explain_denial(error, &metadata)))?;
     let mode = file.metadata().map_err(io)?.permissions().mode() & 0o7777;
     // Allocate the full capacity up front: reallocation would leave copies of the key in freed memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_FILE + 1));

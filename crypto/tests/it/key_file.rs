@@ -130,7 +130,7 @@ fn nothing_is_written_over() {
 fn a_file_that_others_can_touch_is_refused_with_the_command_that_helps() {
     let folder = folder();
     let text = PLAIN.as_bytes();
-    for open in [0o620, 0o604, 0o644, 0o660, 0o610, 0o601, 0o602, 0o777] {
+    for open in [0o670, 0o604, 0o644, 0o664, 0o610, 0o601, 0o602, 0o777] {
         let path = place(&folder, text, open);
         let error = read(&path, None).unwrap_err();
         assert!(
@@ -142,10 +142,10 @@ fn a_file_that_others_can_touch_is_refused_with_the_command_that_helps() {
             path.display(),
             path.display()
         );
-        assert_eq!(error.to_string(), advice);
+        assert!(error.to_string().starts_with(&advice), "{error}");
         assert!(matches!(is_encrypted(&path), Err(KeyFileError::OpenToOthers { .. })));
     }
-    for closed in [0o600, 0o400, 0o700, 0o440, 0o640] {
+    for closed in [0o600, 0o400, 0o700, 0o440, 0o640, 0o660] {
         assert_eq!(public(&place(&folder, text, closed), None).to_string(), PLAIN_PUBLIC);
     }
 }
