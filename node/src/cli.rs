@@ -20,6 +20,7 @@ use clap::{Args, Parser, Subcommand};
 use quipu_node::config::{CONFIG_FILE, ConfigFile, NEXT_PUBLIC_FILE, PUBLIC_FILE, node_dir};
 use quipu_node::help_examples::WithExamples as _;
 use quipu_node::inbox::ExitReason;
+use quipu_node::passphrase::PassphraseArgs;
 use quipu_node::start;
 use quipu_node::start::reload::Reloader;
 use quipu_node::telemetry::logging;
@@ -67,9 +68,8 @@ enum Command {
         /// The node's directory, which must contain the network's genesis.toml
         #[arg(long)]
         dir: PathBuf,
-        /// Passphrase of the node's key, if the key is encrypted
-        #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
-        passphrase: Option<String>,
+        #[command(flatten)]
+        passphrase: PassphraseArgs,
         /// Log filter, such as info or info,quipu_node=debug; overrides `log` in node.toml
         #[arg(long, env = "QUIPU_LOG")]
         log: Option<String>,
@@ -78,7 +78,7 @@ enum Command {
     ///
     /// Writes the new key to node.next.key and its public file to node.next.pub.toml. The node may be running. It keeps
     /// using its current key until an administrator registers the public file with `quipu node rotate`, and then
-    /// switches to the new key automatically.
+    /// switches to the new key automatically. If the current key is encrypted, give the new key the same passphrase.
     Rotate {
         /// The node's directory
         #[arg(long)]
@@ -86,9 +86,8 @@ enum Command {
         /// New host:port at which other nodes will reach this node, if the address changes too
         #[arg(long)]
         address: Option<String>,
-        /// Encrypt the new key with this passphrase, which must be that of the current key
-        #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
-        passphrase: Option<String>,
+        #[command(flatten)]
+        passphrase: PassphraseArgs,
     },
     /// Force recovery after a permanent loss of quorum
     ///
@@ -146,9 +145,8 @@ struct InitArgs {
     /// TCP address of the health and metrics endpoints (default: 127.0.0.1, at the node's port plus 100)
     #[arg(long, value_name = "LISTEN")]
     operations: Option<SocketAddr>,
-    /// Encrypt the key with this passphrase
-    #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
-    passphrase: Option<String>,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -162,9 +160,8 @@ enum ConfigCommand {
         /// The node's directory
         #[arg(long)]
         dir: PathBuf,
-        /// Passphrase of the node's key, if the key is encrypted
-        #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
-        passphrase: Option<String>,
+        #[command(flatten)]
+        passphrase: PassphraseArgs,
     },
 }
 
@@ -176,13 +173,13 @@ impl Cli {
     pub(crate) fn run(self) -> anyhow::Result<()> {
         match self.command {
             Command::Init(init) => init.run(),
-            Command::Run { dir, passphrase, log } => run(&dir, passphrase.as_deref(), log.as_deref()),
+            Command::Run { dir, passphrase, log } => run(&dir, passphrase.read(true)?.as_deref(), log.as_deref()),
             Command::Rotate {
                 dir,
                 address,
                 passphrase,
             } => {
-                let public = node_dir::generate_next_key(&dir, address, passphrase.as_deref())?;
+                let public = node_dir::generate_next_key(&dir, address, passphrase.read(true)?.as_deref())?;
                 let file = dir.join(NEXT_PUBLIC_FILE);
                 print_stdout(&format!(
                     "next key     {}\npublic file  {}\n\
@@ -200,7 +197,7 @@ impl Cli {
             Command::Config {
                 command: ConfigCommand::Check { dir, passphrase },
             } => {
-                let prepared = start::prepare(&dir, passphrase.as_deref())?;
+                let prepared = start::prepare(&dir, passphrase.read(true)?.as_deref())?;
                 if let Some(archive) = prepared
                     .extra
                     .archive
@@ -245,7 +242,7 @@ impl InitArgs {
             name,
             address,
             listen,
-            passphrase,
+            passphrase: passphrase.read(true)?,
         };
         let public = node_dir::init_with(&options, &config)?;
         print_stdout(&format!(

@@ -132,6 +132,8 @@ pub mod limits;
 pub mod membership;
 pub mod mempool;
 pub mod network;
+#[doc(hidden)]
+pub mod passphrase;
 mod priority;
 pub mod protocol;
 mod queue;

@@ -19,6 +19,7 @@ use quipu_genesis::file::FileError;
 use quipu_genesis::text::write_time;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::policy::Detail;
+use quipu_node::passphrase::PassphraseFileError;
 
 /// Clock skew up to which the network's time is not reported as being ahead.
 const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(60);
@@ -133,6 +134,12 @@ impl From<io::Error> for CliError {
     }
 }
 
+impl From<PassphraseFileError> for CliError {
+    fn from(error: PassphraseFileError) -> Self {
+        Self::general("passphrase", error)
+    }
+}
+
 impl From<KeyFileError> for CliError {
     fn from(error: KeyFileError) -> Self {
         let failure = Self::general("key_file", &error);
@@ -209,7 +216,8 @@ impl From<ClientError> for CliError {
             },
             ClientError::Unreachable { .. } => Self::new(ExitKind::Unavailable, "unreachable", message).hint(
                 "check that the nodes are running (`quipu network status`), or increase --timeout; if they \
-                     have moved or were replaced, specify one with --contact KEY@HOST:PORT",
+                     have moved or were replaced, specify one with --contact KEY@HOST:PORT; this command needs UDP, \
+                     and uses no HTTP proxy",
             ),
             ClientError::Unresolved { .. } => Self::new(ExitKind::Unavailable, "unresolved", message),
             ClientError::Protocol { .. } => Self::general("protocol", message)

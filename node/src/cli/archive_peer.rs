@@ -12,6 +12,7 @@ use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_node::api::admin::archive_peer::PeerAdminServer;
 use quipu_node::config::node_dir;
+use quipu_node::passphrase::PassphraseArgs;
 use quipu_node::telemetry::logging::LogFilter;
 use quipu_ring::{ArchivePeer, MAX_PEERS_PER_MEMBER, PeerSettings};
 
@@ -60,9 +61,8 @@ pub(super) struct ArchivePeerArgs {
     /// Time between two checks of the neighbours, from 50 to 60000. The periods of repair are multiples of it
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = value_parser!(u64).range(50..=60_000))]
     interval_ms: u64,
-    /// Passphrase of the key, if the key is encrypted
-    #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
-    passphrase: Option<String>,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
     /// Log filter, such as info or info,quipu_ring=debug
     #[arg(long, env = "QUIPU_LOG")]
     log: Option<String>,
@@ -80,7 +80,7 @@ impl ArchivePeerArgs {
             dir: self.dir,
             genesis: ceremony::read_complete(&self.genesis)?.block(),
             contacts: self.contact,
-            key: key_file::read(&self.key, self.passphrase.as_deref())?,
+            key: key_file::read(&self.key, self.passphrase.read(true)?.as_deref())?,
             index: self.index,
             address,
             listen,

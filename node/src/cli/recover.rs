@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use clap::Args;
 use quipu_client::change_request::RequestFile;
 use quipu_ledger::recovery::SignedRecovery;
+use quipu_node::passphrase::PassphraseArgs;
 use quipu_node::start;
 use quipu_node::start::force_recover::{ProbedPeer, Survivor};
 
@@ -32,14 +33,13 @@ pub(super) struct RecoverArgs {
     /// Perform the recovery with this request file, signed by the organisations
     #[arg(long, value_name = "FILE")]
     signed: Option<PathBuf>,
-    /// Passphrase of the node's key, if the key is encrypted
-    #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
-    passphrase: Option<String>,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
 }
 
 impl RecoverArgs {
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        let prepared = start::prepare(&self.dir, self.passphrase.as_deref())?;
+        let prepared = start::prepare(&self.dir, self.passphrase.read(true)?.as_deref())?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

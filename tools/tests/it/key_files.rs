@@ -5,8 +5,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use crate::run::daemon::{daemon, free_address};
 use crate::run::network::Network;
-use crate::run::{quipu, said, text};
+use crate::run::{command, quipu, said, text, words};
+use crate::site::Site;
 
 fn openssl(dir: &Path, arguments: &str) {
     said(Command::new("openssl").args(arguments.split(' ')).current_dir(dir)).expect(0);
@@ -79,9 +81,31 @@ fn a_network_works_with_public_key_files_and_group_readable_keys() {
             .find(|found| found["check"] == check);
         found.map(|found| text(&found["verdict"]))
     };
-    chmod(&dir.join("node1/node.key"), 0o440);
+    chmod(&dir.join("node1/node.key"), 0o660);
     chmod(&dir.join("old.key"), 0o644);
     assert_eq!(verdict("TLS key").as_deref(), Some("doubtful"));
-    chmod(&dir.join("node1/node.key"), 0o660);
+    chmod(&dir.join("node1/node.key"), 0o664);
     assert_eq!(verdict("configuration").as_deref(), Some("wrong"));
+}
+
+#[test]
+fn a_passphrase_comes_from_a_file_and_an_argument_draws_a_warning() {
+    let mut site = Site::new();
+    fs::write(site.path("secret"), "hemp\n").unwrap();
+    site.init("a", &free_address(), &["--passphrase-file", "secret"]);
+    site.found();
+    fs::copy(site.path("genesis.toml"), site.path("a/genesis.toml")).unwrap();
+    let check = daemon(site.dir(), &words("config check --dir a --passphrase=hemp")).expect(0);
+    assert!(check.err.contains("warning: other users can see"), "{}", check.err);
+
+    let doctor = |line| said(command(site.dir(), &words(line)).env("QUIPU_NODE_PASSPHRASE", "other"));
+    let from_file = doctor("doctor a --passphrase-file secret");
+    assert!(from_file.out.contains("a node of network 'site'"), "{}", from_file.out);
+    assert!(!from_file.err.contains("warning"), "{}", from_file.err);
+    let from_argument = doctor("doctor a --passphrase flax");
+    assert!(from_argument.out.contains("wrong passphrase"), "{}", from_argument.out);
+    assert!(from_argument.err.contains("--passphrase-file") && !from_argument.err.contains("flax"));
+
+    let restore = "backup restore x y --name y --genesis genesis.toml --address 127.0.0.1:9 --passphrase-file absent";
+    assert_eq!(site.quipu(restore).expect(1).error().0, "passphrase");
 }

@@ -13,6 +13,7 @@ mod shards;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quipu_node::passphrase::PassphraseArgs;
 use quipu_node::start;
 use serde_json::{Value, json};
 
@@ -30,9 +31,8 @@ pub(crate) struct Doctor {
     dir: PathBuf,
     #[command(flatten)]
     identity: IdentityArgs,
-    /// Passphrase of the node's key, if the key is encrypted.
-    #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
-    passphrase: Option<String>,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
 }
 
 /// The severity of a check's result.
@@ -107,7 +107,7 @@ impl DiagnosisStatus {
 
 impl Doctor {
     pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
-        let diagnoses = self.run_checks()?;
+        let diagnoses = self.run_checks(self.passphrase.read(!output.is_json())?.as_deref())?;
         let failed = diagnoses
             .iter()
             .filter(|diagnosis| diagnosis.status == DiagnosisStatus::Failed)
@@ -125,7 +125,7 @@ impl Doctor {
         Err(CliError::general("not_well", text).hint("each failed check suggests a fix"))
     }
 
-    fn run_checks(&self) -> Result<Vec<Diagnosis>, CliError> {
+    fn run_checks(&self, passphrase: Option<&str>) -> Result<Vec<Diagnosis>, CliError> {
         if !self.dir.is_dir() {
             let text = format!("{}: there is no such directory", self.dir.display());
             return Err(CliError::usage(text).hint("pass the directory created by `quipu-node init`"));
@@ -133,7 +133,7 @@ impl Doctor {
         if !shard_dirs(&self.dir).is_empty() {
             return shards::check_development_network(&self.dir, &self.identity);
         }
-        let prepared = start::prepare(&self.dir, self.passphrase.as_deref());
+        let prepared = start::prepare(&self.dir, passphrase);
         let mut diagnoses = vec![match &prepared {
             Ok(prepared) => {
                 let (network, listen) = (prepared.genesis.name(), prepared.config.listen);
@@ -156,7 +156,7 @@ impl Doctor {
             diagnoses.extend(disk::run_checks(prepared, running));
             diagnoses.extend(peers::run_checks(
                 prepared,
-                self.passphrase.as_deref(),
+                passphrase,
                 running,
                 &self.identity,
             )?);

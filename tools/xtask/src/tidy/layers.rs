@@ -40,7 +40,7 @@ const LAYERS: &[Layers] = &[
             "network telemetry",
             "config",
             "limits",
-            "protocol queue clock priority help_examples id_map",
+            "protocol queue clock priority help_examples passphrase id_map",
         ],
     },
     Layers {

@@ -8,6 +8,7 @@ use quipu_ledger::backup::{BackupError, BackupManifest};
 use quipu_node::backup::{RestoreError, RestoredNode, restore};
 use quipu_node::config::PUBLIC_FILE;
 use quipu_node::config::node_dir::{InitOptions, default_listen_address};
+use quipu_node::passphrase::PassphraseArgs;
 use serde_json::json;
 
 use crate::error::{CliError, ExitKind};
@@ -33,9 +34,8 @@ pub(crate) struct Restore {
     /// Name of the new node (default: the name of the backed-up node, which it replaces).
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Encrypt the new node's key with this passphrase (default: no encryption).
-    #[arg(long, env = "QUIPU_NODE_PASSPHRASE", hide_env_values = true)]
-    passphrase: Option<String>,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
 }
 
 impl Restore {
@@ -61,7 +61,7 @@ impl Restore {
             name,
             address: self.address.clone(),
             listen,
-            passphrase: self.passphrase.clone(),
+            passphrase: self.passphrase.read(!output.is_json())?,
         };
         let progress = Progress::new(output, "bytes", 0);
         let restored = restore(&self.backup, &self.genesis, &options, &mut |done, total| {
