@@ -71,7 +71,8 @@ impl Client {
 
     /// Prepares the next write after a node has rejected an expiry. The chain may have been idle while the local clock
     /// is behind, so this asks for a fresh block.
-    pub(super) async fn on_expiry_rejected(&self, timeout: Duration) {
+    #[doc(hidden)] // For the `quipu` command, which signs without a `Writer`.
+    pub async fn on_expiry_rejected(&self, timeout: Duration) {
         let mut backoff = Backoff::new(timeout.min(FRESH_BLOCK_TIMEOUT));
         if let Some(before) = self.chain_time(backoff.remaining()).await {
             // The leader adds a block to decide whether a transaction with this expiry can still be executed.

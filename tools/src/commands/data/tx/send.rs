@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quipu_client::linked::Backoff;
-use quipu_client::protocol::{Rejection, RequestBody, TransactionStatus};
+use quipu_client::protocol::{Rejection, TransactionStatus};
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
@@ -303,14 +303,8 @@ impl SendArgs {
             .saturating_sub(started.elapsed());
         let transaction = self.sign(session, &signer, &claimed.operations)?;
         let final_status = submit_until_final_with(&session.client, &transaction, remaining, true).await?;
-        if let FinalStatus::Rejected(Rejection::Expired { .. }) = final_status
-            && let Some(time) = session.client.chain_time(lookup_timeout(remaining)).await
-        {
-            // An idle leader adds a block to answer this, which gives the next command a recent time.
-            let (id, expires_at) = (transaction.id(), Some(time.next()));
-            let _best_effort = session
-                .call(RequestBody::Lookup { id, expires_at }, lookup_timeout(remaining))
-                .await;
+        if let FinalStatus::Rejected(Rejection::Expired { .. }) = final_status {
+            session.client.on_expiry_rejected(lookup_timeout(remaining)).await;
         }
         match final_status {
             FinalStatus::Executed(status) => Ok((status, claimed)),
