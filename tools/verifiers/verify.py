@@ -41,6 +41,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 class Error(Exception):
     """The base class of `Wrong`, and of every exception of the Python client, which is built on this file."""
 
+    def __reduce__(self):
+        # The default passes `args` to the constructor, but subclasses have other parameters.
+        return _blank_error, (type(self),), vars(self) | {"args": self.args}
+
+
+def _blank_error(kind):
+    return (OSError if issubclass(kind, OSError) else Exception).__new__(kind)
+
 
 class Wrong(Error):
     """What is checked is not what it claims to be; the text says why."""
@@ -146,9 +154,20 @@ def option(kind):
     )
 
 
+@functools.cache
+def _structure_class(names):
+    kind = namedtuple("Structure", names)
+    kind.__reduce__ = lambda self: (_restore_structure, (names, tuple(self)))  # pickle cannot find the class by name
+    return kind
+
+
+def _restore_structure(names, values):
+    return _structure_class(names)._make(values)
+
+
 def structure(**fields):
     """A named tuple with these fields. Any tuple in the same order is written as one."""
-    kinds, make = tuple(fields.values()), namedtuple("Structure", fields)._make
+    kinds, make = tuple(fields.values()), _structure_class(tuple(fields))._make
     return Kind(
         lambda source: make([kind.read(source) for kind in kinds]),
         lambda value: b"".join([kind.write(part) for kind, part in zip(kinds, value, strict=True)]),

@@ -15,7 +15,7 @@ file must not import any other file of the repository.
 """
 
 import contextlib
-import copy
+import contextvars
 import functools
 import http.client
 import json
@@ -58,6 +58,7 @@ CONNECT_TIMEOUT = 5  # seconds for each address of a node
 PROBE_TIMEOUT = 2  # seconds that `Client.sign` waits for a node to report the network's lifetime limit
 KEEP_ALIVE = 15  # seconds between the messages of a quiet event stream
 LIFETIME = 60  # seconds
+_RESEND_RESERVE = 1.5  # seconds that must remain to pause, send a refused transaction again, and get the response
 _LONGEST_GENESIS = 2**24  # bytes
 _LARGEST_WINDOW = 1024  # transactions in flight; each takes a thread and a connection
 _GIVE_UP_AFTER = 8  # consecutive transactions of `Client.submit_many` that ran out of time
@@ -67,6 +68,8 @@ _MEMBERSHIP_PROOF = b"quipu membership proof, format 1"  # the receipt route ans
 _MALFORMED = ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError
 
 _log = logging.getLogger("quipu")
+# The node of the current attempt. It is no parameter of `Client.open`, because subclasses override that method.
+_attempted_node: contextvars.ContextVar[str] = contextvars.ContextVar("node")
 
 
 class InvalidType(Error, TypeError):
@@ -79,6 +82,8 @@ class InvalidValue(Error, ValueError):
 
 class _Unencodable(InvalidValue, UnicodeEncodeError):
     """A string has no UTF-8 encoding. Programs that catch `UnicodeEncodeError` catch this too."""
+
+    __reduce__ = UnicodeEncodeError.__reduce__
 
 
 class Refused(Error):
@@ -128,6 +133,12 @@ class Unsettled(Error):
         super().__init__("the fate of the transaction is not known yet; send the same signed bytes again")
 
 
+def _unsettled(signed: bytes, cause: object) -> Unsettled:
+    error = Unsettled(signed)
+    error.args = (f"{error} (cause: {cause})",)
+    return error
+
+
 class Unreachable(Error):
     """No node answered. The exception is also an instance of the underlying error's class, such as `URLError`."""
 
@@ -143,6 +154,10 @@ class BadResponse(Error, ValueError):
     """A response does not fit its request."""
 
 
+class _Malformed(BadResponse):
+    """A response is complete, but not of the form that nodes send. Another node may do better."""
+
+
 class TooLong(BadResponse):
     """A response is longer than any that a node sends."""
 
@@ -151,23 +166,36 @@ class TooLong(BadResponse):
 def _unreachable_class(cause: type) -> type:
     class NoResponse(Unreachable, cause):
         def __str__(self) -> str:
-            return f"no response from {', '.join(self._nodes)}: {self._cause}"
+            return "no response from " + "; ".join(f"{node}: {text}" for node, text in self._failures.items())
 
         def __reduce__(self) -> tuple[Any, ...]:  # pickle cannot find this class by its name
-            return _as_error, (self._cause, self._nodes)
+            return _as_error, (self._cause, self._failures), vars(self)
 
     NoResponse.__name__ = NoResponse.__qualname__ = "Unreachable"
     return NoResponse
 
 
-def _as_error(cause: Exception, nodes: list[str]) -> Error:
-    """Turns a transport error into an `Unreachable` that `except` clauses for the original class still catch."""
+def _as_error(cause: Exception, failures: dict[str, str]) -> Error:
+    """Turns a transport error into an `Unreachable` that `except` clauses for the original class still catch.
+    `failures` describes the last error of each node."""
     if isinstance(cause, Error):
         return cause
     error = _unreachable_class(type(cause))(*cause.args)
-    vars(error).update(vars(cause), _cause=cause, _nodes=list(nodes))
+    vars(error).update(vars(cause), _cause=cause, _failures=dict(failures))
     error.__cause__ = cause
     return error
+
+
+def _explain(error: Exception) -> str:
+    """The text of an error, with advice if the caller's environment may be its cause."""
+    cause, text = getattr(error, "reason", error), str(error)
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        text += "; check the certificate's names and dates, and pass its issuer's certificate as ca="
+    elif isinstance(cause, ssl.SSLError):
+        text += "; the TLS handshake failed: if the port has no TLS, use http://"
+    elif type(error) is http.client.BadStatusLine:
+        text = f"the answer is not HTTP, but {text[:80]!r}; check the port, and whether it needs https://"
+    return text + getattr(error, "_detour", "")
 
 
 def _wrong_type(what: str, expected: str, value: object) -> InvalidType:
@@ -234,10 +262,17 @@ def write_key(path, key):
 
 def read_key(path, passphrase=None):
     """The key in a file of `quipu key generate`, or of openssl."""
-    with open(_checked_path(path, "a key file"), "rb") as file:
-        # The group may read it, as in a secret that Kubernetes mounts.
-        if os.name == "posix" and os.fstat(file.fileno()).st_mode & 0o037:
-            raise PermissionError(f"others than its owner have access to {path}; run: chmod 600 {path}")
+    try:
+        file = open(_checked_path(path, "a key file"), "rb")
+    except PermissionError as error:
+        found = os.stat(path)
+        error.strerror += f" (mode {found.st_mode & 0o7777:04o}, user {found.st_uid}, group {found.st_gid})"
+        raise
+    with file:
+        # The group may read and write it, as on the volumes of a Kubernetes pod with an fsGroup.
+        if os.name == "posix" and (mode := os.fstat(file.fileno()).st_mode & 0o7777) & 0o017:
+            advice = f"run: chmod 600 {path} (for a Kubernetes secret, set defaultMode: 0440 and an fsGroup)"
+            raise PermissionError(f"others than its owner have access to {path} (mode {mode:04o}); {advice}")
         pem = file.read(2**14)
     if b"BEGIN OPENSSH PRIVATE KEY" in pem:
         raise InvalidValue(f"{path} is in OpenSSH format, not PKCS#8; create a key with: quipu key generate FILE")
@@ -588,7 +623,9 @@ class Client:
     system. `timeout` is how many seconds a node may send nothing before the next one is tried.
 
     `genesis` is the network's genesis file, or the folder that has it as `genesis.toml`. With it, the client verifies
-    a receipt before it reports a write as certified or signs it again. Without it, the client trusts its node."""
+    a receipt before it reports a write as certified or signs it again. Without it, the client trusts its node.
+
+    Threads can share a client."""
 
     _is_impatient = False  # whether each node gets only one attempt, unless a transaction may have arrived
     _zero: Any = None  # block 0, if the client has the genesis
@@ -612,7 +649,11 @@ class Client:
         if token and re.search(r"[\r\n]|[^\x00-\xff]", token):
             raise InvalidValue("a token must be one line of Latin-1 text; if it was read from a file, strip() it")
         self.headers = {"Authorization": f"Bearer {token}"} if token else {}
-        self.tls = ssl.create_default_context(cafile=ca)
+        try:
+            self.tls = ssl.create_default_context(cafile=ca)
+        except OSError as error:
+            error.strerror = f"cannot read PEM certificates from ca={ca!r}: {error.strerror}"
+            raise
         self.id, self.timeout = network, _checked_seconds(timeout, "timeout")
         self.lifetime: float | None = None  # the default, once the network's limit has been requested
         self.chain_time: float = 0  # lifetimes count from here while the chain's time is ahead of the clock
@@ -733,7 +774,7 @@ class Client:
         while True:
             answer = self.ask("/v1/transactions", signed, has_arrived=has_arrived, wait=wait, timeout=10)
             if answer.get("id") != id:
-                raise Unsettled(signed)  # the node speaks of another one
+                raise _unsettled(signed, "the answer is about another transaction")
             has_arrived = True
             is_applied = answer.get("status") == "applied" and (wait != "certified" or answer.get("certified"))
             if is_applied or answer.get("status") == "failed" or wait == "none":
@@ -744,13 +785,13 @@ class Client:
             answer["certified"] = False  # until a receipt proves it
         if wait == "certified" and (answer := self._confirm(answer, deadline - time.monotonic())) is None:
             self.next_node()  # this one may have dropped the transaction
-            raise Unsettled(signed)
+            raise _unsettled(signed, "no node has sent a valid receipt")
         if answer.get("status") != "failed":
             return answer
         try:
             raise Failed(answer, _operations_of(signed))
         except _MALFORMED as error:
-            raise Unsettled(signed) from error
+            raise _unsettled(signed, f"the answer is malformed: {error!r}") from error
 
     def transaction(self, id):
         """None if the chain has none of that id."""
@@ -800,30 +841,56 @@ class Client:
         last = None
         untrusted = set()
         lacking: set[str] = set()
-        while True:
-            node = self.nodes[0]
+        failures: dict[str, str] = {}  # since the last event or keep-alive
+        for node in self._rotation():
             headers = {"Accept": "text/event-stream"} | ({"Last-Event-ID": last} if last else {})
             query = {"from": None if last else since, "namespace": namespace, "member": member}
             query |= {"asset": asset, "account": account}
             try:
-                with self.open("/v1/events", query, None, headers, self.timeout + KEEP_ALIVE) as stream:
+                with self._open_at(node, "/v1/events", query, None, headers, self.timeout + KEEP_ALIVE) as stream:
+                    _check_event_stream(stream)
                     for fields in read_events(stream):
+                        failures.clear()
+                        untrusted.discard(node)
                         if fields.get("id", last) != last:
                             last = fields["id"]
                             lacking.clear()
                         if "data" in fields:
                             yield _decode_event(fields)
-            except (OSError, http.client.HTTPException) as error:
-                if self.trusts_none(untrusted, error):
-                    raise _as_error(error, self.nodes)
+            except (OSError, http.client.HTTPException, _Malformed) as error:
+                is_new, failures[node] = node not in failures, _explain(error)
+                # Once a watch has worked, a foreign page is probably a proxy's notice of maintenance.
+                if _is_untrusted(error) or isinstance(error, _Malformed) and last is None:
+                    untrusted.add(node)
+                if untrusted.issuperset(self.nodes):
+                    raise _as_error(error, failures)
+                if is_new and failures.keys() >= set(self.nodes):
+                    _log.warning("watch keeps trying: %s", _as_error(error, failures))
             except Refused as refused:
                 lacking.add(node)
                 if refused.code != "not_known_here" or (lacking | untrusted).issuperset(self.nodes):
                     raise
-            self.next_node()
+            self._leave(node)
             time.sleep(0.5)
 
     # What the methods above are made of.
+
+    def _rotation(self) -> Iterator[str]:
+        """The nodes for the attempts of one request. Each round has all of them, whatever other threads do."""
+        while True:
+            yield from list(self.nodes)
+
+    def _leave(self, node: str) -> None:
+        """Makes later requests begin at the next node, unless another thread has done so already."""
+        if self.nodes[0] == node:
+            self.next_node()
+
+    def _open_at(self, node: str, *request: Any) -> Any:
+        token = _attempted_node.set(node)
+        try:
+            return self.open(*request)
+        finally:
+            _attempted_node.reset(token)
 
     def _verifies(self) -> bool:
         return self._zero is not None and self._zero.membership.parameters.certificates
@@ -891,7 +958,7 @@ class Client:
             for node in list(self.nodes):
                 try:
                     if node not in invalid:
-                        with self.open(path, query, None, headers, silence) as answer:
+                        with self._open_at(node, path, query, None, headers, silence) as answer:
                             data = answer.read(LONGEST_ANSWER)
                         if not answer.length:  # otherwise it is cut off
                             return check(data)
@@ -900,7 +967,7 @@ class Client:
                 except (Wrong, *_MALFORMED) as error:
                     _log.warning("ignoring an invalid response from %s: %s", node, error)
                     invalid.add(node)
-                self.next_node()
+                self._leave(node)
             if invalid.issuperset(self.nodes) or not backoff.wait():
                 return None
 
@@ -914,12 +981,12 @@ class Client:
 
     def probe_lifetime(self) -> float:
         """Asks each node once for the default lifetime, without insisting on an answer."""
-        for _ in range(len(self.nodes)):
+        for node in list(self.nodes):
             try:
-                with self.open("/v1/network", {}, None, {}, PROBE_TIMEOUT) as answer:
+                with self._open_at(node, "/v1/network", {}, None, {}, PROBE_TIMEOUT) as answer:
                     return default_lifetime(read_answer(answer, raw=False))
-            except (Refused, OSError, http.client.HTTPException):
-                self.next_node()
+            except (Refused, OSError, http.client.HTTPException, *_MALFORMED):
+                self._leave(node)
         return LIFETIME
 
     def pages(self, path, **query):
@@ -950,21 +1017,28 @@ class Client:
 
     def ask(self, path, body=None, *, raw=False, has_arrived=False, **query):
         """Every request may be made again, so each is, where a node does not answer or has too much to do. Where one
-        does not have that part of the chain, each of the others is asked.
+        does not have that part of the chain, or its answer is malformed, each of the others is asked.
 
         Once a transaction, `body`, may have arrived, no error says that it did not: it ends as `Unsettled`."""
         accept = "application/octet-stream" if raw else "application/json"
         deadline = time.monotonic() + PATIENCE
         lacking = attempts = 0
         untrusted = set()
-        while True:
+        failures: dict[str, str] = {}
+        for node in self._rotation():
             attempts += 1
             try:
-                with self.open(path, query, body, {"Accept": accept}) as answer:
-                    return read_answer(answer, raw)
-            except (Refused, OSError, http.client.HTTPException, TooLong) as error:
+                with self._open_at(node, path, query, body, {"Accept": accept}) as answer:
+                    content = read_answer(answer, raw)
+                if not raw:
+                    _check_shape(content, "GET" if body is None else "POST", node, path)
+                return content
+            except (Refused, OSError, http.client.HTTPException, TooLong, _Malformed) as error:
+                failures[node] = _explain(error)
+                if _is_untrusted(error):
+                    untrusted.add(node)
                 has_arrived = has_arrived or may_have_arrived(error)
-                is_lacking = isinstance(error, Refused) and error.code == "not_known_here"
+                is_lacking = isinstance(error, _Malformed) or getattr(error, "code", None) == "not_known_here"
                 lacking += is_lacking
                 if body is not None and self._is_impatient and isinstance(error, Refused):
                     # `Shards` would sign again after these refusals, although the node has the transaction.
@@ -972,21 +1046,24 @@ class Client:
                         has_arrived = has_arrived or self._verifies()
                         self._trust_node()
                 is_refused = isinstance(error, Refused) and not isinstance(error, Busy)
-                is_final = self.trusts_none(untrusted, error) or is_refused or isinstance(error, TooLong)
+                is_final = untrusted.issuperset(self.nodes) or is_refused or isinstance(error, TooLong)
                 # Silent nodes can use up the time. Every node still gets one attempt.
                 is_hurried = self._is_impatient and not (body is not None and has_arrived)
-                is_over = (is_hurried or time.monotonic() > deadline) and attempts >= len(self.nodes)
+                # An attempt that is still pending at the deadline would turn a refusal into an unknown outcome.
+                reserve = _RESEND_RESERVE if body is not None and not has_arrived else 0
+                is_over = (is_hurried or time.monotonic() + reserve > deadline) and attempts >= len(self.nodes)
                 if lacking == len(self.nodes) if is_lacking else is_final or is_over:
                     if body is not None and has_arrived:
-                        raise Unsettled(body) from error
-                    raise _as_error(error, self.nodes)
-            self.next_node()
+                        raise _unsettled(body, _as_error(error, failures)) from error
+                    raise _as_error(error, failures)
+            self._leave(node)
             time.sleep(0 if is_lacking else 0.5)
 
     def open(self, path, query, body, headers, timeout: float | None = None):
         query = {name: as_bytes(value, name) if isinstance(value, str) else value for name, value in query.items()}
         query = urllib.parse.urlencode({name: value for name, value in query.items() if value is not None})
-        url = self.nodes[0] + path + (f"?{query}" if query else "")
+        node = _attempted_node.get(self.nodes[0])
+        url = node + path + (f"?{query}" if query else "")
         kind = {} if body is None else {"Content-Type": "application/octet-stream"}
         request = urllib.request.Request(url, body, self.headers | headers | kind)
         # After a redirect to a closed port, a transaction would seem never to have left this process.
@@ -994,21 +1071,33 @@ class Client:
         opener = urllib.request.build_opener(HTTPHandler(), HTTPSHandler(context=self.tls), *redirects)
         try:
             # The timeout applies to each read, so a slow answer that keeps arriving is no error.
-            return opener.open(request, timeout=timeout or self.timeout)
+            answer = opener.open(request, timeout=timeout or self.timeout)
+            answer._detour = _detour(request, answer.url)
+            return answer
         except urllib.error.HTTPError as error:
             with error:
                 problem = read_problem(error)
+                if "code" not in problem:
+                    said = problem.get("detail") or problem.get("title") or problem.get("message") or error.reason
+                    problem["detail"] = f"{node} answered with status {error.code}, {said[:200]!r}"
+                    problem.setdefault("hint", "this is no error of a Quipu node; check the URL and any proxy")
+                if detour := _detour(request, error.headers.get("Location") or error.url):
+                    problem["detail"] = problem.get("detail", f"status {error.code}") + detour
                 is_temporary = error.code in (409, 429, 502, 503, 504) and problem.get("code") != "wrong_shard"
                 raise (Busy if is_temporary else Refused)(error.code, problem) from None
+        except (OSError, http.client.HTTPException) as error:
+            error._detour = _detour(request, url)
+            raise
 
     def trusts_none(self, untrusted, error):
         """Takes note of a node whose certificate is not trusted: trying again mends none. Whether there is no other."""
-        if isinstance(getattr(error, "reason", None), ssl.SSLCertVerificationError):
+        if _is_untrusted(error):
             untrusted.add(self.nodes[0])
         return untrusted.issuperset(self.nodes)
 
     def next_node(self):
-        self.nodes.append(self.nodes.pop(0))
+        first, *others = self.nodes.copy()
+        self.nodes[:] = *others, first  # in one step, so that other threads always see every node
 
 
 class _Pipeline:
@@ -1031,10 +1120,7 @@ class _Pipeline:
         not_sent = NotSent(f"not sent, because {_GIVE_UP_AFTER} transactions in a row timed out; check the network")
         return [not_sent if outcome is None else outcome for outcome in self.outcomes]
 
-    def work(self, shared: Client) -> None:
-        # A client rotates its list of nodes when one fails, so each thread needs its own list.
-        client = copy.copy(shared)
-        client.nodes = list(shared.nodes)
+    def work(self, client: Client) -> None:
         while True:
             with self.lock:
                 index, operations = next(self.queue, (None, None))
@@ -1049,7 +1135,6 @@ class _Pipeline:
                 outcome.__cause__ = error
             with self.lock:
                 self.outcomes[index] = outcome
-                shared._expiry_basis_until = min(shared._expiry_basis_until, client._expiry_basis_until)
                 self.timeouts = self.timeouts + 1 if isinstance(outcome, Unreachable | Busy | Unsettled) else 0
                 self.is_stopped |= self.timeouts >= _GIVE_UP_AFTER
 
@@ -1063,8 +1148,8 @@ def _checked_wait(wait: str) -> str:
 def may_have_arrived(error):
     """Whether a node may have taken what was sent, though this came of it."""
     if isinstance(error, Refused):
-        return error.status >= 500 and error.code != "busy"
-    return not isinstance(error, urllib.error.URLError)  # which is raised before all is sent
+        return error.status >= 500 and error.code not in ("busy", "disk_full")
+    return not isinstance(error, urllib.error.URLError | http.client.InvalidURL)  # which are raised before all is sent
 
 
 def default_lifetime(network: dict[str, Any]) -> float:
@@ -1087,21 +1172,95 @@ def read_answer(answer: http.client.HTTPResponse, raw: bool) -> Any:
             verify.decode(verify.StateProof if data[:1] == b"\x81" else verify.Receipt, data, LONGEST_ANSWER)
         content = data if raw else read_json(data)
     except (ValueError, TypeError, RecursionError, Wrong) as error:
-        raise CutOff(answer.url) from error
-    if not raw and not isinstance(content, dict):
-        raise CutOff(answer.url)
+        raise _undecodable(answer, data) from error
+    if answer.headers.get_content_type() == "text/html" if raw else not isinstance(content, dict):
+        raise _undecodable(answer, data)
     return content
+
+
+def _is_untrusted(error: Exception) -> bool:
+    return isinstance(getattr(error, "reason", None), ssl.SSLCertVerificationError)
+
+
+def _detour(request: urllib.request.Request, final_url: str) -> str:
+    """A suffix for an error message that names the proxy and the redirect of a request, if it had them."""
+    url, text = urllib.parse.urlsplit(request.full_url), ""
+    if request.host != urllib.parse.unquote(url.netloc):  # urllib has put the proxy there, without its password
+        text += f"; sent through the proxy {request.host} from {url.scheme}_proxy, which no_proxy can bypass"
+    if final_url != request.full_url:
+        text += f"; redirected to {final_url.partition('?')[0][:200]!r}"
+    return text
+
+
+def _foreign(answer: Any) -> str:
+    kind, detour = answer.headers.get("Content-Type"), getattr(answer, "_detour", "")
+    return f"status {answer.status}, content type {kind!r}{detour}; check the URL and any proxy"
+
+
+def _undecodable(answer: Any, data: bytes) -> CutOff:
+    error = CutOff(answer.url)
+    error.args = (f"{error}: it begins with {data[:80]!r}, {_foreign(answer)}",)
+    return error
+
+
+def _check_event_stream(answer: Any) -> None:
+    # An override of `Client.open` may return a plain stream.
+    kind = getattr(answer, "headers", {}).get("Content-Type")
+    if kind and not kind.lower().startswith("text/event-stream"):
+        raise _Malformed(f"the answer from {answer.url} is not a Quipu node's event stream: {_foreign(answer)}")
+
+
+# The fields that the client relies on, by route; the first match counts. A shape is a type, a pattern for a string, a
+# list with the shape of its items, or a dict with those of its fields. A field that ends in `?` may be absent.
+_NUMBER = "[0-9]{1,20}"
+_PAGE = {"height": _NUMBER, "next": str | None}
+_SHAPES = {
+    "POST /v1/transactions": {"id": str, "status": "applied|failed|pending"},
+    "GET /v1/transactions/[^/]+": {"id": str, "status": str},
+    "GET /v1/network": {"network": "[0-9a-f]{64}", "max_lifetime_ms?": _NUMBER},
+    "GET /v1/blocks": {"blocks": [{"time": _NUMBER}]},
+    "GET /v1/state/[^/]+|GET /v1/shards/[^/]+/keys": _PAGE | {"entries": [{"key": str | bytes}]},
+    "GET /v1/state/.+": {"value": str | bytes},
+    "GET /v1/history/.+": _PAGE | {"entries": [{"version": {"height": _NUMBER}}]},
+    "GET /v1/governance": {"level": _NUMBER, "policies": [{"namespace": str, "policy": str}]},
+    "GET /v1/(assets|instructions|intents|owners|shards)/.+": {"height": _NUMBER},
+}
+
+
+def _check_shape(content: Any, method: str, node: str, path: str) -> None:
+    route = f"{method} {path.partition('?')[0]}"
+    shape = next((shape for pattern, shape in _SHAPES.items() if re.fullmatch(pattern, route)), {})
+    if field := next(_misfits(content, shape, ""), None):
+        fault = f"{field[1:]} is missing or invalid; check that the URL is that of a Quipu node, and any proxy"
+        raise _Malformed(f"the answer from {node} to {route} is malformed: {fault}")
+
+
+def _misfits(value: Any, shape: Any, place: str) -> Iterator[str]:
+    """The places in `value` that do not have their shape."""
+    if not isinstance(value, type(shape) if isinstance(shape, dict | list | str) else shape):
+        yield place
+    elif isinstance(shape, dict):
+        for field, inner in shape.items():
+            if (name := field.removesuffix("?")) in value or name == field:
+                yield from _misfits(value.get(name, ...), inner, f"{place}.{name}")
+    elif isinstance(shape, list):
+        for index, item in enumerate(value):
+            yield from _misfits(item, shape[0], f"{place}[{index}]")
+    elif isinstance(shape, str) and not re.fullmatch(shape, value):
+        yield place
 
 
 def read_problem(error: urllib.error.HTTPError) -> dict[str, Any]:
     """A node describes its errors in JSON. A proxy may send anything."""
     try:
-        problem = json.loads(error.read(2**16))
+        problem = json.loads(data := error.read(2**16))
     except (ValueError, RecursionError):
         if "json" in error.headers.get("Content-Type", ""):
-            raise CutOff(error.url) from None
+            raise _undecodable(error, data) from None
         problem = None
-    return problem if isinstance(problem, dict) else {}
+    texts = "code", "detail", "title", "hint", "message"
+    fields = problem.items() if isinstance(problem, dict) else ()
+    return {name: value for name, value in fields if isinstance(value, str) or name not in texts}
 
 
 def read_events(stream):

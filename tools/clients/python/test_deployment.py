@@ -113,10 +113,10 @@ class Arguments(unittest.TestCase):
             path = Path(directory, "key")
             quipu.write_key(path, key)
             path.write_bytes(b"\xef\xbb\xbf" + path.read_bytes() + b"\nnote\n")
-            path.chmod(0o440)
+            path.chmod(0o660)
             self.assertEqual(quipu.public_key(quipu.read_key(path)), quipu.public_key(key))
             path.chmod(0o444)
-            self.assertRaises(PermissionError, quipu.read_key, path)
+            self.assertRaisesRegex(PermissionError, "mode 0444.*defaultMode", quipu.read_key, path)
 
     def test_a_failed_lookup_names_dns_and_the_host(self) -> None:
         failure = socket.gaierror(socket.EAI_NONAME, "Name or service not known")

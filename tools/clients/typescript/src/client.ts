@@ -13,7 +13,8 @@ import { checkedWindow, pipeline } from "./pipeline.js";
 import { expectWholeProof } from "./proof.js";
 import { expectWholeReceipt } from "./receipt.js";
 import type { ChainEvent, Change, Data, Entry, Result, TransactionRecord } from "./responses.js";
-import { baseUrl, neverConnected, readEvents, readWhole, reasonOf, request, unrepeatable } from "./transport.js";
+import { BadResponse, checkEventStream, checkShape, describeForeign, problemOf } from "./shapes.js";
+import { baseUrl, isUntrusted, neverConnected, readEvents, readWhole, request, unrepeatable } from "./transport.js";
 import { Verifier, networkOf } from "./verifier.js";
 
 export { put, remove, require } from "./operations.js";
@@ -65,7 +66,8 @@ export class Unsettled extends Error {
     readonly signed: Uint8Array,
     options?: ErrorOptions,
   ) {
-    super("the fate of the transaction is not known yet; send the same signed bytes again", options);
+    const cause = options?.cause instanceof Error ? ` (cause: ${options.cause.message})` : "";
+    super(`the fate of the transaction is not known yet; send the same signed bytes again${cause}`, options);
   }
 }
 
@@ -109,6 +111,8 @@ interface Page<T> {
 
 const PATIENCE = 30_000; // ms that a client goes on trying
 const PAUSE = 500;
+/** The time that must remain to pause, send a refused transaction again, and get the response. */
+const RESEND_RESERVE_MS = 1_500;
 const LIFETIME_MS = 60_000;
 /** A quiet event stream sends something this often. */
 const KEEP_ALIVE_MS = 15_000;
@@ -141,6 +145,16 @@ function decodeObject(body: Uint8Array): any {
   return answer;
 }
 
+function decodeEvent(node: string, kind: string | undefined, json: string): ChainEvent {
+  try {
+    const data = readJson(json);
+    if (!kind || typeof data !== "object" || data === null) throw new Error("it lacks a kind or a JSON object");
+    return { kind: kind as ChainEvent["kind"], data };
+  } catch (cause) {
+    throw new SyntaxError(`an event from ${node} is malformed; check that the URL is that of a node`, { cause });
+  }
+}
+
 /** The key of a client's `Verifier`. Only the modules of this package have it. */
 export const VERIFIER = Symbol("verifier");
 
@@ -167,6 +181,10 @@ export class Client {
     this.#nodes = [nodes].flat().map(baseUrl);
     if (this.#nodes.length === 0) throw new TypeError("a client needs the URL of a node, like http://127.0.0.1:27500");
     if (!(timeoutMs > 0 && timeoutMs <= 2 ** 30)) throw new RangeError("timeoutMs must be between 1 and 2 ** 30");
+    // `fetch` would report such a token as a broken connection, and quote it.
+    if (/[\0\r\n\u0100-\uffff]/.test(String(token).trimEnd())) {
+      throw new TypeError("a token must be one line of Latin-1 text");
+    }
     this.#timeoutMs = timeoutMs;
     this.#key = key;
     const pinned = genesis === undefined ? undefined : networkOf(genesis);
@@ -369,7 +387,7 @@ export class Client {
     let hasArrived = false;
     for (const deadline = Date.now() + PATIENCE; ;) {
       const result: Result = await this.#json("/v1/transactions", { wait, timeout: "10" }, signed, hasArrived);
-      if (result.id !== id) throw new Unsettled(signed); // the node speaks of another one
+      if (result.id !== id) throw new Unsettled(signed, { cause: new Error("the answer has another id") });
       hasArrived = true;
       const isSettled = result.status === "applied" && (wait !== "certified" || result.certified);
       if (isSettled || result.status === "failed" || wait === "none") {
@@ -386,7 +404,7 @@ export class Client {
     const result = wait === "certified" ? await this[VERIFIER].confirm(answer, timeoutMs) : answer;
     if (result === null) {
       this.#leave(node); // it may have dropped the transaction
-      throw new Unsettled(signed);
+      throw new Unsettled(signed, { cause: new Error("no node has sent a valid receipt") });
     }
     if (result.status !== "failed") return result;
     try {
@@ -461,22 +479,36 @@ export class Client {
     const untrusted = new Set<string>();
     const lacking = new Set<string>();
     const timeoutMs = this.#timeoutMs + KEEP_ALIVE_MS;
-    for (let last = ""; ;) {
-      const node = this.#nodes[0]!;
+    const failures = new Map<string, string>(); // since the last event or keep-alive
+    for (let last = "", rotation = this.#rotation(); ;) {
+      const node = rotation.next().value;
       const headers = { Accept: "text/event-stream", ...(last && { "Last-Event-ID": last }) };
       const query = last ? { ...filter, from: undefined } : filter;
       try {
         const response = await this.#open(node, "/v1/events", query, undefined, headers, timeoutMs);
+        await checkEventStream(response);
         for await (const fields of readEvents(response, timeoutMs)) {
+          failures.clear();
+          untrusted.delete(node);
           if (fields.id !== undefined && fields.id !== last) lacking.clear();
           last = fields.id ?? last;
-          if (fields.data) yield { kind: fields.event as ChainEvent["kind"], data: readJson(fields.data) };
+          if (fields.data) yield decodeEvent(node, fields.event, fields.data);
         }
       } catch (error) {
         if (error instanceof Refused && error.code === "not_known_here") {
           lacking.add(node);
           if (this.#nodes.every((node) => lacking.has(node) || untrusted.has(node))) throw error;
-        } else if (!isPassing(error) || this.#trustsNone(untrusted, node, error)) throw error;
+        } else {
+          // Once a watch has worked, a foreign page is probably a proxy's notice of maintenance.
+          const isForeign = error instanceof BadResponse;
+          if (isForeign && !last) untrusted.add(node);
+          if (!(isForeign || isPassing(error)) || this.#trustsNone(untrusted, node, error)) throw error;
+          const isNew = !failures.has(node);
+          failures.set(node, (error as Error).message);
+          if (isNew && this.#nodes.every((node) => failures.has(node))) {
+            console.warn(`watch keeps trying: ${[...failures.values()].join("; ")}`);
+          }
+        }
       }
       this.#leave(node);
       await pause();
@@ -518,16 +550,21 @@ export class Client {
   }
 
   #json(path: string, query: Query = {}, body?: Uint8Array, hasArrived = false): Promise<any> {
-    return this.#ask(path, query, body, "application/json", decodeObject, hasArrived);
+    const route = `${body ? "POST" : "GET"} ${path.split("?")[0]}`;
+    const decode: Decode<unknown> = (answer, { url }) => checkShape(decodeObject(answer), route, url);
+    return this.#ask(path, query, body, "application/json", decode, hasArrived);
   }
 
   #bytes<T>(path: string, query: Query, decode: Decode<T>): Promise<T> {
-    return this.#ask(path, query, undefined, "application/octet-stream", decode);
+    return this.#ask(path, query, undefined, "application/octet-stream", (body, response) => {
+      if (response.headers.get("Content-Type")?.startsWith("text/html")) throw new Error("it is a web page");
+      return decode(body, response);
+    });
   }
 
   /**
    * Every request may be made again, so each is, where a node does not answer or has too much to do. Where one does not
-   * have that part of the chain, each of the others is asked.
+   * have that part of the chain, or its answer is malformed, each of the others is asked.
    *
    * Once a transaction, `body`, may have arrived, no error says that it did not: it ends as `Unsettled`.
    */
@@ -541,15 +578,17 @@ export class Client {
   ): Promise<T> {
     let lacking = 0;
     const untrusted = new Set<string>();
+    const [rotation, failures] = [this.#rotation(), new Map<string, string>()];
     for (let attempts = 1, deadline = Date.now() + PATIENCE; ; attempts += 1) {
       let isLacking = false;
-      const node = this.#nodes[0]!;
+      const node = rotation.next().value;
       try {
         const response = await this.#open(node, path, query, body, { Accept: accept }, this.#timeoutMs);
         return await readAnswer(response, this.#timeoutMs, decode);
       } catch (error) {
         hasArrived ||= mayHaveArrived(error);
-        isLacking = error instanceof Refused && error.code === "not_known_here";
+        failures.set(node, (error as Error).message);
+        isLacking = error instanceof BadResponse || (error instanceof Refused && error.code === "not_known_here");
         if (isLacking) lacking += 1;
         if (body !== undefined && this.#isImpatient && error instanceof Refused) {
           // `Shards` would sign again after these refusals, although the node has the transaction.
@@ -560,15 +599,26 @@ export class Client {
         }
         // Silent nodes can use up the time. Every node still gets one attempt.
         const isHurried = this.#isImpatient && !(body !== undefined && hasArrived);
-        const isOver = (isHurried || Date.now() > deadline) && attempts >= this.#nodes.length;
+        // An attempt that is still pending at the deadline would turn a refusal into an unknown outcome.
+        const reserveMs = body !== undefined && !hasArrived ? RESEND_RESERVE_MS : 0;
+        const isOver = (isHurried || Date.now() + reserveMs > deadline) && attempts >= this.#nodes.length;
         const isFinal = this.#trustsNone(untrusted, node, error) || !isPassing(error) || isOver;
         if (isLacking ? lacking === this.#nodes.length : isFinal) {
+          if (error instanceof TypeError || error instanceof DOMException) {
+            // The last node's failure must not hide those of the others. A `DOMException` has no setter for this.
+            Object.defineProperty(error, "message", { value: [...failures.values()].join("; ") });
+          }
           throw body !== undefined && hasArrived ? new Unsettled(body, { cause: error }) : error;
         }
       }
       this.#leave(node);
       if (!isLacking) await pause();
     }
+  }
+
+  /** The nodes for the attempts of one request. Each round has all of them, whatever concurrent requests do. */
+  *#rotation(): Generator<string, never> {
+    for (;;) yield* [...this.#nodes];
   }
 
   /** Moves on to the next node, unless a concurrent request has done so already. */
@@ -614,7 +664,7 @@ export class Client {
         return {};
       }
     });
-    throw new Refused(response.status, problem);
+    throw new Refused(response.status, problemOf(problem, node, response));
   }
 }
 
@@ -630,7 +680,10 @@ async function readAnswer<T>(response: Response, timeoutMs: number, decode: Deco
     return decode(body, response);
   } catch (cause) {
     if (cause instanceof Wrong && response.headers.has("Content-Length")) throw cause;
-    throw new TypeError(`the answer from ${response.url} is cut off, or is not from a Quipu node`, { cause });
+    if (cause instanceof BadResponse) throw cause;
+    const start = JSON.stringify(new TextDecoder().decode(body.subarray(0, 80)));
+    const found = `it begins with ${start}, ${describeForeign(response)}`;
+    throw new TypeError(`the answer from ${response.url} is cut off, or is not from a Quipu node: ${found}`, { cause });
   }
 }
 
@@ -642,12 +695,8 @@ export function isPassing(error: unknown): boolean {
   return error instanceof TypeError || error instanceof DOMException;
 }
 
-function isUntrusted(error: unknown): boolean {
-  return /CERT|UNABLE_TO_VERIFY/.test(reasonOf(error));
-}
-
 /** Whether a node may have taken what was sent, though this came of it. */
 function mayHaveArrived(error: unknown): boolean {
-  if (error instanceof Refused) return error.status >= 500 && error.code !== "busy";
+  if (error instanceof Refused) return error.status >= 500 && !["busy", "disk_full"].includes(error.code);
   return !neverConnected(error) && !isUntrusted(error);
 }

@@ -38,5 +38,6 @@ export { type Proven, type Trusted, verifyReceipt } from "./receipt.js";
 export type * from "./responses.js";
 export { type Ring, bucketOf, ringOwners, storedKey } from "./ring.js";
 export { type Link, NoRoute, type Shard } from "./routes.js";
+export { BadResponse } from "./shapes.js";
 export { type ShardChange, type ShardEntry, type ShardOptions, Shards, type Written } from "./shards.js";
 export { type SubmitOptions, submitInstructions } from "./submit.js";

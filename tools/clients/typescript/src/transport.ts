@@ -16,8 +16,36 @@ export function baseUrl(node: string): string {
 }
 
 /** The system's error code for a failed `fetch`. Node.js has one, browsers do not. */
-export function reasonOf(error: unknown): string {
+function reasonOf(error: unknown): string {
   return ((error as Error).cause as { code?: string } | undefined)?.code ?? "";
+}
+
+/** Whether `fetch` failed because of a certificate. */
+export function isUntrusted(error: unknown): boolean {
+  return /CERT|UNABLE_TO_VERIFY/.test(reasonOf(error));
+}
+
+/** The cause of a failed `fetch`, with advice if that may be the caller's environment. */
+function explain(error: TypeError): string {
+  const reason = reasonOf(error) || (error.cause instanceof Error ? error.cause : error).message;
+  // `fetch` turns status 407 into an error without a text.
+  if (reason === "") return "fetch gave no cause, as it does if a proxy demands authentication (status 407)";
+  if (/ALERT.*CERT/.test(reason)) return `${reason}; the server demands a valid client certificate`;
+  if (isUntrusted(error)) {
+    return `${reason}; check the certificate's names and dates, and name its issuer's file in NODE_EXTRA_CA_CERTS`;
+  }
+  if (reason.startsWith("ERR_SSL_")) return `${reason}; the TLS handshake failed: if the port has no TLS, use http://`;
+  if (reason.startsWith("HPE_")) return `${reason}; the answer is not HTTP: check the port, or use https://`;
+  if (error.cause === undefined) return `${reason}; a browser's console shows the cause, such as CORS or a certificate`;
+  return reason;
+}
+
+/** A suffix for an error message if the environment names a proxy. Its value may have a password. */
+function proxyNote(node: string): string {
+  const variables = (globalThis as { process?: { env?: Record<string, string | undefined> } }).process?.env ?? {};
+  const name = `${node.split(":")[0]}_proxy`;
+  const set = [name.toLowerCase(), name.toUpperCase()].find((spelling) => variables[spelling]);
+  return set ? `; ${set} is set, but by default Node.js uses no proxy` : "";
 }
 
 /** Whether `fetch` failed before it had a connection. An `AggregateError` has one error for each address of a name. */
@@ -36,10 +64,10 @@ export function unrepeatable(body: Uint8Array): object {
   return isNodeJs ? { body: new Blob([body as Uint8Array<ArrayBuffer>]).stream(), duplex: "half" } : {};
 }
 
-async function within<T>(timeoutMs: number, work: Promise<T>): Promise<T> {
+async function within<T>(url: string, timeoutMs: number, work: Promise<T>): Promise<T> {
   let timer: ReturnType<typeof setTimeout> | undefined;
   const stalled = new Promise<never>((_, reject) => {
-    const fail = () => reject(new DOMException(`the node sent nothing for ${timeoutMs} ms`, "TimeoutError"));
+    const fail = () => reject(new DOMException(`the node sent nothing for ${timeoutMs} ms: ${url}`, "TimeoutError"));
     timer = setTimeout(fail, timeoutMs);
   });
   try {
@@ -53,14 +81,15 @@ async function within<T>(timeoutMs: number, work: Promise<T>): Promise<T> {
 export async function request(node: string, path: string, init: RequestInit, timeoutMs: number): Promise<Response> {
   const controller = new AbortController();
   try {
-    return await within(timeoutMs, fetch(node + path, { ...init, signal: controller.signal }));
+    return await within(node, timeoutMs, fetch(node + path, { ...init, signal: controller.signal }));
   } catch (error) {
     controller.abort();
     if (error instanceof TypeError) {
       const reason = reasonOf(error);
       error.message = DNS_ERRORS.includes(reason)
         ? `the DNS lookup of ${new URL(node).hostname} failed (${reason}); check the name and the resolver`
-        : `no response from ${node}: ${reason || error.message}`;
+        : `no response from ${node}: ${explain(error)}`;
+      if (neverConnected(error)) error.message += proxyNote(node);
     }
     throw error;
   }
@@ -73,10 +102,13 @@ async function* chunksOf(response: Response, timeoutMs: number): AsyncGenerator<
   if (reader === undefined) return;
   try {
     for (;;) {
-      const { done, value } = await within(timeoutMs, reader.read());
+      const { done, value } = await within(response.url, timeoutMs, reader.read());
       if (done) return;
       yield value;
     }
+  } catch (error) {
+    if (error instanceof TypeError) error.message = `the answer from ${response.url} is cut off: ${explain(error)}`;
+    throw error;
   } finally {
     await reader.cancel();
   }
