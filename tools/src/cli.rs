@@ -191,7 +191,7 @@ pub(crate) enum Command {
     /// Stream blocks as they are executed.
     ///
     /// Prints one line per block (height, time, hash and contents) until interrupted. No block is skipped or repeated
-    /// if a node fails or the leader changes. With --output json, each line is one JSON object.
+    /// if a node fails or is cut off, or the leader changes. With --output json, each line is one JSON object.
     Watch(watch::Watch),
     /// Monitor the nodes: roles, heights, rates, queues and latencies.
     ///

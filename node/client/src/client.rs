@@ -31,6 +31,7 @@ mod dial;
 mod expiry;
 mod known_network;
 mod links;
+mod long_poll;
 mod paging;
 mod policies;
 mod remote_node;
@@ -285,9 +286,15 @@ impl Client {
     /// The exceptions are `Invalid` and `NotAllowed`, which are returned at once. Use [`Self::submit`] for
     /// transactions.
     ///
+    /// While an `Await` or `AwaitCertified` is quiet, the client runs [`Self::find_current_node`]. A loop over such a
+    /// poll therefore leaves a node that is cut off from the majority.
+    ///
     /// # Errors
     /// Any [`ClientError`] except `Unresolved`.
     pub async fn call(&self, body: RequestBody, timeout: Duration) -> Result<ResponseBody, ClientError> {
+        if matches!(body, RequestBody::Await { .. } | RequestBody::AwaitCertified { .. }) {
+            return Box::pin(self.long_poll(body, timeout)).await;
+        }
         let response = self
             .run_request(RoutedRequest::new(&AnyRequestBody::Base(body), None), timeout)
             .await?;

@@ -35,6 +35,7 @@ mod policies;
 pub(crate) mod problem;
 pub(crate) mod rate_limit;
 pub mod routes;
+mod stall;
 mod step;
 mod subscriptions;
 mod tls;
@@ -140,6 +141,8 @@ struct ApiState {
     service: Arc<ClientService>,
     blocks: BlockCache,
     subscriptions: Arc<Subscriptions>,
+    /// Ends the event streams when this node has stopped following the chain.
+    stalls: watch::Sender<()>,
     peer_statuses: PeerStatusCache,
     hashes: BlockHashIndex,
     /// A single permit for long scans of the chain, so that they run one at a time.
@@ -170,6 +173,7 @@ impl Api {
             limits: Arc::new(limits),
             blocks: BlockCache::new(Arc::clone(&service)),
             subscriptions: Arc::new(Subscriptions::new(executed)),
+            stalls: watch::Sender::new(()),
             peer_statuses: PeerStatusCache::new(node_info.key.clone()),
             hashes: BlockHashIndex::default(),
             scan_permit: Semaphore::new(1),
@@ -261,6 +265,7 @@ impl HttpServer {
         let (stop, stopped) = watch::channel(false);
         let subscriptions = Arc::clone(&api.subscriptions);
         runtime.spawn(Subscriptions::run(api.clone()));
+        runtime.spawn(stall::detect(api.clone()));
         let listener_context = listener::ListenerContext {
             credentials,
             proxy,

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{ChangeRejection, Rejection, RequestBody, ResponseBody, TransactionStatus};
+use quipu_client::protocol::{ChangeRejection, Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable};
 use quipu_client::{Client, ClientError, FailureCheck};
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::policy::Detail;
@@ -67,6 +67,11 @@ pub(crate) async fn submit_until_final_with(
                 return Err(wrong_id_error(transaction));
             }
             Ok(ResponseBody::Executed(status)) => return Ok(FinalStatus::Executed(status)),
+            // The client has retried until the deadline, and no node has accepted the transaction.
+            Ok(ResponseBody::Unavailable(cause)) if is_new && !may_be_accepted => return Err(cause.into()),
+            Ok(ResponseBody::Rejected(Rejection::Busy { .. })) if is_new && !may_be_accepted => {
+                return Err(Unavailable::Busy.into());
+            }
             Ok(ResponseBody::Rejected(Rejection::Busy { .. })) => tokio::time::sleep(RETRY_DELAY).await,
             Ok(ResponseBody::Pending | ResponseBody::Unavailable(_)) => {
                 may_be_accepted = true;

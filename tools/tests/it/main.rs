@@ -41,6 +41,7 @@ mod clients;
 mod clocks;
 #[cfg(target_arch = "x86_64")]
 mod cpu;
+mod cut_off;
 mod deny;
 mod engines;
 mod environment;

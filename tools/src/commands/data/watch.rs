@@ -1,6 +1,6 @@
 //! `watch`: prints each block as it is executed.
 //!
-//! No block is skipped or repeated, even across node failures and leader changes.
+//! No block is skipped or repeated, even across node failures, partitions and leader changes.
 
 use std::time::{Duration, Instant};
 
@@ -20,6 +20,8 @@ use crate::session::Session;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of one request. A node responds to `Await` within 5 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout of the search for a node that follows the chain.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Stream blocks as they are executed.
 #[derive(Args, Debug)]
@@ -52,12 +54,19 @@ impl Watch {
 
     async fn follow(&self, session: &Session, retry_timeout: Duration, output: Output) -> Result<(), CliError> {
         let (mut shown, mut fetcher) = (0, OriginFetcher::new(session, retry_timeout));
+        // A node that is cut off from the majority would report a wrong end of the chain.
+        let check_timeout = CHECK_TIMEOUT.min(retry_timeout);
+        let (mut is_current, mut has_warned) = (session.client.find_current_node(check_timeout).await, false);
         let mut next = match self.from {
             Some(height) => height,
             None => fetch_block(session, None, retry_timeout).await?.1.next(),
         };
         while self.limit.is_none_or(|limit| shown < limit) {
             let (block, last) = fetch_block(session, Some(next), retry_timeout).await?;
+            if !is_current && !has_warned {
+                output.note("warning: no node confirms that it has the newest block; see `quipu network status`");
+            }
+            has_warned = !is_current;
             if let Some(executed) = block {
                 let origins = fetcher.of_block(&executed).await?;
                 if output.is_json() {
@@ -72,7 +81,8 @@ impl Watch {
             } else if self.once && last < next {
                 return Ok(());
             } else {
-                wait_for_block(session, next).await;
+                is_current =
+                    wait_for_block(session, next).await || session.client.find_current_node(check_timeout).await;
             }
         }
         Ok(())
@@ -100,8 +110,8 @@ async fn fetch_block(
     }
 }
 
-/// Waits until a node may have executed `next`.
-async fn wait_for_block(session: &Session, next: Height) {
+/// Waits for one long poll, and returns whether the node has executed `next`.
+async fn wait_for_block(session: &Session, next: Height) -> bool {
     let after = next.previous().unwrap_or_default();
     let response = session.call(RequestBody::Await { after }, REQUEST_TIMEOUT).await;
     // Pause to avoid a busy loop if a lagging node responds immediately or the request fails. The caller retries.
@@ -111,4 +121,5 @@ async fn wait_for_block(session: &Session, next: Height) {
     if is_lagging {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    !is_lagging
 }

@@ -20,6 +20,7 @@ use futures_util::StreamExt as _;
 use quipu_crypto::id::Height;
 use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::api::http::Api;
@@ -107,6 +108,8 @@ pub(in crate::api::http) async fn follow(
     let mut heartbeat = interval(HEARTBEAT_INTERVAL);
     heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let event_stream = EventStream {
+        stalls: api.stalls.subscribe(),
+        is_stalled: false,
         api,
         client,
         filter,
@@ -150,6 +153,9 @@ struct EventStream {
     scan_end: Height,
     subscription: Subscription,
     heartbeat: Interval,
+    stalls: watch::Receiver<()>,
+    /// Whether the stream has sent its last position, and ends so that the subscriber can try another node.
+    is_stalled: bool,
 }
 
 impl From<Height> for EventCursor {
@@ -229,6 +235,9 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 impl EventStream {
     /// Returns the next chunk to send, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<Bytes> {
+        if self.is_stalled {
+            return None;
+        }
         loop {
             if self.cursor.height < self.scan_end {
                 match self.scan_blocks().await {
@@ -249,6 +258,10 @@ impl EventStream {
                     Err(RecvError::Closed) => return None,
                 },
                 _ = self.heartbeat.tick() => return Some(self.heartbeat()),
+                _ = self.stalls.changed() => {
+                    self.is_stalled = true;
+                    return Some(self.heartbeat());
+                }
             }
         }
     }
