@@ -88,24 +88,29 @@ fn a_network_works_with_public_key_files_and_group_readable_keys() {
     assert_eq!(verdict("configuration").as_deref(), Some("wrong"));
 }
 
-#[test]
-fn a_passphrase_comes_from_a_file_and_an_argument_draws_a_warning() {
-    let mut site = Site::new();
-    fs::write(site.path("secret"), "hemp\n").unwrap();
-    site.init("a", &free_address(), &["--passphrase-file", "secret"]);
-    site.found();
-    fs::copy(site.path("genesis.toml"), site.path("a/genesis.toml")).unwrap();
-    let check = daemon(site.dir(), &words("config check --dir a --passphrase=hemp")).expect(0);
-    assert!(check.err.contains("warning: other users can see"), "{}", check.err);
+mod full_tier {
+    use super::*;
 
-    let doctor = |line| said(command(site.dir(), &words(line)).env("QUIPU_NODE_PASSPHRASE", "other"));
-    let from_file = doctor("doctor a --passphrase-file secret");
-    assert!(from_file.out.contains("a node of network 'site'"), "{}", from_file.out);
-    assert!(!from_file.err.contains("warning"), "{}", from_file.err);
-    let from_argument = doctor("doctor a --passphrase flax");
-    assert!(from_argument.out.contains("wrong passphrase"), "{}", from_argument.out);
-    assert!(from_argument.err.contains("--passphrase-file") && !from_argument.err.contains("flax"));
+    #[test]
+    #[ignore = "derives several keys with scrypt"]
+    fn a_passphrase_comes_from_a_file_and_an_argument_draws_a_warning() {
+        let mut site = Site::new();
+        fs::write(site.path("secret"), "hemp\n").unwrap();
+        site.init("a", &free_address(), &["--passphrase-file", "secret"]);
+        site.found();
+        fs::copy(site.path("genesis.toml"), site.path("a/genesis.toml")).unwrap();
+        let check = daemon(site.dir(), &words("config check --dir a --passphrase=hemp")).expect(0);
+        assert!(check.err.contains("warning: other users can see"), "{}", check.err);
 
-    let restore = "backup restore x y --name y --genesis genesis.toml --address 127.0.0.1:9 --passphrase-file absent";
-    assert_eq!(site.quipu(restore).expect(1).error().0, "passphrase");
+        let doctor = |line| said(command(site.dir(), &words(line)).env("QUIPU_NODE_PASSPHRASE", "other"));
+        let from_file = doctor("doctor a --passphrase-file secret");
+        assert!(from_file.out.contains("a node of network 'site'"), "{}", from_file.out);
+        assert!(!from_file.err.contains("warning"), "{}", from_file.err);
+        let from_argument = doctor("doctor a --passphrase flax");
+        assert!(from_argument.out.contains("wrong passphrase"), "{}", from_argument.out);
+        assert!(from_argument.err.contains("--passphrase-file") && !from_argument.err.contains("flax"));
+
+        let restore = "backup restore x y --name y --genesis z --address 127.0.0.1:9 --passphrase-file absent";
+        assert_eq!(site.quipu(restore).expect(1).error().0, "passphrase");
+    }
 }
