@@ -130,6 +130,25 @@ fn the_options_and_a_nodes_settings_for_s3_shape_the_requests() {
 
 mod full_tier {
     use super::*;
+    use crate::run::network::Network;
+    use crate::run::said;
+
+    #[test]
+    #[ignore = "full tier: the quick tier covers a node on a share"]
+    fn an_archive_peer_needs_no_directory_fsync() {
+        let network = Network::created(1);
+        network.reserve_peer_ports(&[1]);
+        let mut up = network.command(&["network", "up", "--archive-peers", "1", "--detach"]);
+        up.env("LD_PRELOAD", compile_library(network.dir(), "mount"))
+            .env("TEST_MOUNT", network.dir().canonicalize().unwrap().join("peer1"))
+            .env("TEST_HANG_FILE", network.path("hang"))
+            .env("TEST_FSYNC_ERROR", Errno::INVAL.raw_os_error().to_string());
+        said(&mut up).expect(0);
+        network.ok("tx put key value");
+        quipu_testkit::wait_until("the peer has a segment", || {
+            network.run("doctor node1").out.contains("has blocks 0 to")
+        });
+    }
 
     #[test]
     #[ignore = "full tier: the quick tier covers a running node"]

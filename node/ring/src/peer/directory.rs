@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use quipu_archive::{Archive, ArchiveError, MANIFEST_FILE, SegmentLength, directory_backend};
 use quipu_chord::MAX_CONTACTS;
 use quipu_crypto::id::NetworkId;
-use quipu_ledger::atomic_file::{self, WriteOptions};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
 use quipu_ledger::limits::MAX_BLOCK_BYTES;
@@ -110,11 +109,10 @@ impl PeerDirectory {
 
     pub(super) fn save_segment_length(&self, length: SegmentLength) -> Result<(), PeerError> {
         let manifest = quipu_archive::initial_manifest(self.network, length);
-        let path = self.segments().join(MANIFEST_FILE);
         if self.length == Some(length) {
             return Ok(());
         }
-        write(&path, manifest.as_bytes())
+        write(&self.segments(), MANIFEST_FILE, manifest.as_bytes())
     }
 
     /// The last membership block that a node reported. An unreadable file counts as none.
@@ -124,7 +122,7 @@ impl PeerDirectory {
     }
 
     pub(super) fn save_membership(&self, block: &Block) -> Result<(), PeerError> {
-        write(&self.path.join(MEMBERSHIP_FILE), &block.encode())
+        write(&self.path, MEMBERSHIP_FILE, &block.encode())
     }
 
     /// The peers through which this one can rejoin after a restart. An unreadable file counts as empty.
@@ -135,7 +133,7 @@ impl PeerDirectory {
 
     pub(super) fn save_neighbours(&self, peers: &[PeerContact]) -> Result<(), PeerError> {
         let records = Vec::from_iter(peers.iter().take(MAX_CONTACTS).map(PeerContact::record));
-        write(&self.path.join(NEIGHBOURS_FILE), &codec::encode(&records))
+        write(&self.path, NEIGHBOURS_FILE, &codec::encode(&records))
     }
 
     fn read(&self, name: &str, limit: usize) -> io::Result<Vec<u8>> {
@@ -145,7 +143,7 @@ impl PeerDirectory {
     }
 }
 
-fn write(path: &Path, bytes: &[u8]) -> Result<(), PeerError> {
-    let written = atomic_file::write(path, bytes, WriteOptions::default());
-    written.map_err(PeerError::io(format!("cannot write {}", path.display())))
+fn write(dir: &Path, name: &str, mut bytes: &[u8]) -> Result<(), PeerError> {
+    let written = directory_backend(dir).write(name, &mut bytes);
+    written.map_err(PeerError::io(format!("cannot write {}", dir.join(name).display())))
 }
