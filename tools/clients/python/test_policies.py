@@ -32,7 +32,7 @@ def vectors(kind: str) -> list[bytes]:
 class Amounts(unittest.TestCase):
     def test_exact_amounts_are_read_in_any_decimal_context(self) -> None:
         with decimal.localcontext(prec=2):
-            for amount in ["12.50", "012.5", Decimal("12.500"), Decimal("1.25E+1")]:
+            for amount in ["12.50", "012.5", "12.500000", "+1.25E+1", ".125e2", Decimal("12.500"), Decimal("1.25E+1")]:
                 self.assertEqual(assets.parse_amount(amount, 2), 1250)
             for amount in [100, "100", Decimal("1E+2")]:
                 self.assertEqual(assets.parse_amount(amount, 2), 10_000)
@@ -48,7 +48,7 @@ class Amounts(unittest.TestCase):
             "only 2 decimal places": ["1.000", Decimal("0.001"), Decimal.from_float(0.1), Decimal("1E-999999999")],
             "greater than zero": ["0.00", 0, -1, Decimal("-1"), Decimal("0E+99")],
             "38 digits": [f"1{NINES}", "9" * 5000, 10**36, 10**5000, Decimal("1E+999999999")],
-            "not an amount": ["", ".5", "5.", "-1", "+1", "1e3", " 1", "1\n", "1_000", "NaN", "١٢"],
+            "not an amount": ["", ".", "-1", "1e", "1e99999", " 1", "1\n", "1_000", "NaN", "١٢"],
             "finite": [Decimal("NaN"), Decimal("Infinity")],
         }
         for message, amounts in refused.items():

@@ -21,7 +21,7 @@ pub enum AmountError {
     /// The text has a comma, which is a decimal mark in some countries and a thousands separator in others.
     #[error("a comma is ambiguous; use a point for decimals and no thousands separator, as in 1000 or 12.50")]
     Comma,
-    /// The text is not digits with an optional point between them.
+    /// The text is not digits with an optional point and exponent.
     #[error("write digits with an optional decimal point, as in 1000 or 12.50")]
     Syntax,
     /// The text has more decimal places than the asset, which has this many. Nothing is rounded.
@@ -73,26 +73,46 @@ impl Decimals {
         self.0
     }
 
-    /// Reads an amount such as `12.50`.
+    /// Reads an amount such as `12.50`, `12.500000`, `.5` or `1.25E+1`.
     ///
     /// # Errors
-    /// If the text is anything else, or cannot be represented exactly.
+    /// If the text is anything else, or cannot be represented exactly. With fewer than three decimal places, `1.000`
+    /// is [`AmountError::TooPrecise`], because it means a thousand in some countries.
     pub fn parse(self, text: &str) -> Result<Amount, AmountError> {
         if text.contains(',') {
             return Err(AmountError::Comma);
         }
-        let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-        let (whole, fraction) = match text.split_once('.') {
-            Some((whole, fraction)) if is_digits(whole) && is_digits(fraction) => (whole, fraction),
-            None if is_digits(text) => (text, ""),
-            _ => return Err(AmountError::Syntax),
-        };
-        let places = usize::from(self.0);
-        if fraction.len() > places {
+        let text = text.strip_prefix('+').unwrap_or(text);
+        let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let digits = [whole, fraction].concat();
+        let is_digits = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+        let exponent = exponent
+            .parse::<i16>()
+            .ok()
+            .filter(|_| is_digits)
+            .ok_or(AmountError::Syntax)?;
+        let significant = digits.trim_end_matches('0');
+        if significant.is_empty() {
+            return Err(AmountError::Zero);
+        }
+        let may_be_grouped =
+            number == text && (1..=3).contains(&whole.len()) && !whole.starts_with('0') && fraction.len() == 3;
+        // In the smallest unit, the amount has this many digits, including leading zeros.
+        let length = whole
+            .len()
+            .saturating_add(self.0.into())
+            .saturating_add_signed(exponent.into());
+        if length < significant.len() || may_be_grouped && self.0 < 3 {
             return Err(AmountError::TooPrecise(self.0));
         }
-        let units = format!("{whole}{fraction:0<places$}").parse();
-        Amount::new(units.map_err(|_| AmountError::TooLarge)?)
+        let zeros = "0".repeat(length.saturating_sub(significant.len()));
+        Amount::new(
+            [significant, &zeros]
+                .concat()
+                .parse()
+                .map_err(|_| AmountError::TooLarge)?,
+        )
     }
 
     /// Writes an amount or a balance with all its decimal places, such as `-0.05`.
@@ -133,6 +153,15 @@ mod tests {
         for (text, expected) in [
             ("12.50", Ok(1250)),
             ("12.5", Ok(1250)),
+            ("12.500000", Ok(1250)),
+            ("1234.500", Ok(123_450)),
+            ("+1.250E+01", Ok(1250)),
+            ("1250e-2", Ok(1250)),
+            (".5", Ok(50)),
+            ("5.", Ok(500)),
+            ("1e-3", Err(AmountError::TooPrecise(2))),
+            ("1e-9999", Err(AmountError::TooPrecise(2))),
+            ("1e9999", Err(AmountError::TooLarge)),
             ("007", Ok(700)),
             ("0.01", Ok(1)),
             (&format!("{nines}.99"), Ok(Amount::MAX.0)),
@@ -144,7 +173,9 @@ mod tests {
         ] {
             assert_eq!(Decimals(2).parse(text), expected.map(Amount), "{text}");
         }
-        for text in ["", ".5", "5.", "-1", "+1", "1e3", " 1", "1 000", "1.2.3", "NaN", "١٢"] {
+        for text in [
+            "", ".", "-1", "1e", "e3", "1e99999", " 1", "1 000", "1.2.3", "NaN", "١٢",
+        ] {
             assert_eq!(Decimals(2).parse(text), Err(AmountError::Syntax), "{text}");
         }
     }
@@ -167,7 +198,8 @@ mod tests {
         fn an_accepted_text_has_the_digits_of_its_amount(text in "[0-9.,e -]{0,45}|.*", places in 0_u8..=18) {
             if let Ok(amount) = Decimals(places).parse(&text) {
                 let digits = |text: &str| text.replace('.', "").trim_matches('0').to_owned();
-                prop_assert_eq!(digits(&text), digits(&amount.0.to_string()));
+                let number = text.trim_start_matches('+').split(['e', 'E']).next().unwrap();
+                prop_assert_eq!(digits(number), digits(&amount.0.to_string()));
             }
         }
     }

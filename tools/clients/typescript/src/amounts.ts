@@ -28,15 +28,17 @@ function fromText(text: string, decimals: number): bigint {
   const shown = JSON.stringify(text.slice(0, 50));
   if (text.includes(","))
     throw new RangeError(`the comma in ${shown} is ambiguous; write an amount like 1000 or 12.50`);
-  const [, whole, fraction = ""] = /^(\d+)(?:\.(\d+))?$/.exec(text) ?? [];
-  if (whole === undefined) {
+  const [, whole, fraction = "", exponent = "0"] = /^\+?(\d*)(?:\.(\d*))?(?:e([+-]?\d{1,4}))?$/i.exec(text) ?? [];
+  if (whole === undefined || whole + fraction === "") {
     throw new RangeError(`${shown} is not an amount; write digits with an optional point, like 1000 or 12.50`);
   }
-  // Trailing zeros count, because "1.000" means a thousand in some countries.
-  if (fraction.length > decimals) {
+  // "1.000" means a thousand in some countries.
+  const mayBeGrouped = decimals < 3 && /^\+?[1-9]\d{0,2}\.\d{3}$/.test(text);
+  const length = Math.max(0, whole.length + decimals + Number(exponent));
+  if (mayBeGrouped || /[1-9]/.test((whole + fraction).slice(length))) {
     throw new RangeError(`the asset has only ${decimals} decimal places, and ${shown} has more`);
   }
-  const digits = (whole + fraction.padEnd(decimals, "0")).replace(/^0+/, "");
+  const digits = (whole + fraction).slice(0, length).padEnd(length, "0").replace(/^0+/, "");
   if (digits.length > 38) throw new RangeError(TOO_LARGE);
   return BigInt(digits);
 }

@@ -62,17 +62,17 @@ test("the words for instructions are those of the vectors", () => {
 
 test("only exact and unambiguous amounts are read", () => {
   assert.deepEqual(
-    ["12.50", "012.5", 100n].map((amount) => parseAmount(amount, 2)),
-    [1250n, 1250n, 10_000n],
+    ["12.50", "012.5", "12.500000", "+1.25E+1", ".125e2", 100n].map((amount) => parseAmount(amount, 2)),
+    [1250n, 1250n, 1250n, 1250n, 1250n, 10_000n],
   );
   assert.deepEqual([formatAmount(-5n, 2), formatAmount(120n, 0)], ["-0.05", "120"]);
   for (const amount of [12, 12.5, true, null, undefined]) assert.throws(() => parseAmount(amount, 2), TypeError);
   const cases = [
     [/ambiguous/, "1,000"],
-    [/only 2 decimal places/, "1.000"],
+    [/only 2 decimal places/, "1.000", "1e-3", "1e-9999"],
     [/greater than zero/, "0.00", 0n, -1n],
     [/38 digits/, `1${NINES}`, "9".repeat(5000), 10n ** 36n],
-    [/not an amount/, "", ".5", "5.", "-1", "+1", "1e3", "0x10", " 1", "1\n", "NaN", "١٢"],
+    [/not an amount/, "", ".", "-1", "1e", "1e99999", "0x10", " 1", "1\n", "NaN", "١٢"],
   ];
   for (const [message, ...amounts] of cases)
     amounts.forEach((one) => assert.throws(() => parseAmount(one, 2), message));

@@ -10,6 +10,7 @@ from quipu import InvalidType, InvalidValue
 Amount: TypeAlias = str | Decimal | int
 
 _DIGITS = 38
+_GROUP_DIGITS = 3
 _TOO_LARGE = f"an amount has at most {_DIGITS} digits, including its decimal places"
 _NOT_POSITIVE = "an amount must be greater than zero"
 
@@ -39,13 +40,12 @@ def format_amount(units: int, decimals: int) -> str:
 def _from_text(text: str, decimals: int) -> int:
     if "," in text:
         raise InvalidValue(f"the comma in {text[:50]!r} is ambiguous; write an amount like 1000 or 12.50")
-    if not re.fullmatch(r"[0-9]+(\.[0-9]+)?", text):
+    if not re.fullmatch(r"\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,4})?", text):
         raise InvalidValue(f"{text[:50]!r} is not an amount; write digits with an optional point, like 1000 or 12.50")
-    whole, _, fraction = text.partition(".")
-    # Trailing zeros count, because "1.000" means a thousand in some countries.
-    if len(fraction) > decimals:
+    # "1.000" means a thousand in some countries.
+    if decimals < _GROUP_DIGITS and re.fullmatch(r"\+?[1-9][0-9]{0,2}\.[0-9]{3}", text):
         raise InvalidValue(f"the asset has only {decimals} decimal places, and {text[:50]!r} has more")
-    return _shifted(whole + fraction, decimals - len(fraction))
+    return _from_decimal(Decimal(text), decimals)
 
 
 def _from_decimal(number: Decimal, decimals: int) -> int:

@@ -110,6 +110,9 @@ pub(super) fn read_amount(text: &str, asset: &Name, decimals: Decimals) -> Resul
     decimals.parse(text).map_err(|error| {
         let problem = match error {
             AmountError::Syntax if text.starts_with('-') => "an amount cannot be negative".to_owned(),
+            AmountError::TooPrecise(places) if decimals.parse(&format!("{text}e0")).is_ok() => {
+                format!("{asset} has {places} decimal places, so the point is ambiguous: it may separate thousands")
+            }
             AmountError::TooPrecise(places) => format!("{asset} has {places} decimal places, and nothing is rounded"),
             error => error.to_string(),
         };
