@@ -27,6 +27,7 @@ pub(crate) use self::findings::{InputDiagnostics, InputError, quoted};
 pub(crate) use self::input::RecordInput;
 use self::json::JsonRecords;
 use self::lines::Lines;
+pub(crate) use self::lines::is_padding;
 pub(crate) use self::options::RecordFileArgs;
 use self::options::RecordFormat;
 pub(crate) use self::row::Row;

@@ -36,7 +36,7 @@ pub(crate) struct RecordFileArgs {
     pub(super) allow_multiline: bool,
     /// CSV: keep white space around keys, column names and delimiters.
     #[arg(long)]
-    pub(super) keep_whitespace: bool,
+    pub(crate) keep_whitespace: bool,
     /// CSV: read rows that look like a repeated header, a total or a footer as records.
     #[arg(long)]
     pub(super) keep_all_rows: bool,

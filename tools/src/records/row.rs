@@ -110,6 +110,12 @@ impl Row {
         }
     }
 
+    /// Whether the field is a JSON number, whose notation does not depend on a locale.
+    pub(crate) fn is_json_number(&self, name: &str) -> bool {
+        let is_number = |written: &str| written.starts_with(|first| matches!(first, '-' | '0'..='9'));
+        matches!(self.content, RowContent::Object(..)) && self.raw_field(name).is_ok_and(is_number)
+    }
+
     fn raw_field(&self, name: &str) -> Result<&str, InputError> {
         let field = self.fields().find(|(field_name, _)| *field_name == name);
         field.map(|(_, written)| written).ok_or_else(|| {

@@ -1,5 +1,7 @@
 //! `quipu asset`, and instructions in files, receipts and proofs, against one real node.
 
+mod repeated_imports;
+
 use std::fs;
 
 use quipu_ledger::codec;
@@ -94,7 +96,7 @@ fn an_id_pays_once_refusals_are_explained_and_only_payments_read_as_paid() {
     ] {
         bank.refuses(&format!("asset {line} EUR! --key alice.key"), detail, cause);
     }
-    for amount in ["1.001", "1,000", "-1", "0", "1e1"] {
+    for amount in ["1.001", "1,000", "-1", "0", "1e-3", "1.000"] {
         bank.fails(
             2,
             &format!("asset transfer {amount} --to bob EUR! --key alice.key"),
@@ -317,7 +319,7 @@ fn an_import_pays_once_in_file_order_and_reports_refused_lines() {
             "id,from,to,amount\n1,alice,bob,1\n1,alice,bob,2\n",
             "the id 1 of line 2",
         ),
-        ("id;from;to;amount\n1;alice;bob;1,50\n", "--decimal-mark comma"),
+        ("id;from;to;amount\n1;alice;bob;1,500\n", "--decimal-mark comma"),
         ("id,from,to,amount,\n1,alice,bob,1,50\n", "may have split it"),
         ("id,from,to,amount,currency\n1,alice,bob,1,USD\n", "--asset is 'EUR'"),
         ("from,to,amount\nalice,bob,1\n", "--batch"),

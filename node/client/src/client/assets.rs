@@ -8,7 +8,7 @@ use quipu_ledger::asset::{
 };
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Namespace, Operation, Version};
-use quipu_ledger::policy::{Name, Policy};
+use quipu_ledger::policy::{Name, Owner, Policy};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -155,6 +155,23 @@ impl Assets {
     /// this equals the instruction that was sent.
     pub async fn instruction(&self, id: &InstructionId) -> Result<Option<Found<Instruction>>, ReadError> {
         self.read(&self.namespace, id, None).await
+    }
+
+    /// Lists the instructions that have used the ids of `owner`, by the length of the id and then by id.
+    pub async fn instructions(
+        &self,
+        owner: &Owner,
+        options: &ReadOptions<Vec<u8>>,
+    ) -> Result<Listing<(InstructionId, Instruction), Vec<u8>>, ReadError> {
+        let prefix = owner.encode();
+        let Listing { items, next, height } = self
+            .client
+            .scan(&self.namespace, &prefix, options, self.timeout)
+            .await?;
+        let items = items.iter().filter(|entry| entry.version.height > self.since);
+        let items = items.map(|entry| Ok((decode(&entry.key)?, decode(&entry.value)?)));
+        let items = items.collect::<Result<_, ReadError>>()?;
+        Ok(Listing { items, next, height })
     }
 
     /// Lists the assets. The order is that of their keys: by the length of the name, and then by name.

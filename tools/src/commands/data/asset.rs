@@ -10,6 +10,7 @@ mod explain;
 mod import;
 mod instruct;
 mod list;
+mod owners;
 pub(crate) mod plan;
 mod reader;
 pub(super) mod repeat;

@@ -11,6 +11,7 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Name, Owner};
 
+use super::owners::PastOwners;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::records::quoted;
@@ -25,6 +26,7 @@ pub(crate) struct AssetContext<'s> {
     /// The member for whom instructions are written: by default, the one of the session's key.
     pub(crate) sender: quipu_crypto::key::PublicKey,
     pub(super) timeout: Duration,
+    pub(super) past_owners: PastOwners,
     output: Output,
     is_offline: bool,
     namespaces: BTreeMap<Namespace, Assets>,
@@ -35,9 +37,9 @@ impl<'s> AssetContext<'s> {
     /// Reads the current membership.
     pub(crate) async fn online(session: &'s Session, output: Output) -> Result<Self, CliError> {
         let mut context = Self::offline(session, output);
-        context.membership = FetchedMembership::read(&session.client, context.timeout)
-            .await?
-            .membership;
+        let current = FetchedMembership::read(&session.client, context.timeout).await?;
+        context.membership = current.membership.clone();
+        context.past_owners.oldest_read = Some(current);
         context.is_offline = false;
         Ok(context)
     }
@@ -49,6 +51,7 @@ impl<'s> AssetContext<'s> {
             sender: session.key.public(),
             membership: session.genesis.membership().clone(),
             timeout: session.timeout.unwrap_or(READ_TIMEOUT),
+            past_owners: PastOwners::default(),
             output,
             is_offline: true,
             namespaces: BTreeMap::new(),

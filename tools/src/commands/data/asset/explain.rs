@@ -46,7 +46,7 @@ impl Refusal<'_> {
         Some(match (self.detail, &instruction.action) {
             (Detail::NotOwner, _) => self.not_owner(context).await?,
             (Detail::UnknownPayer, _) => context.no_account(namespace, asset, &payment?.from),
-            (Detail::UnknownPayee, _) => context.no_account(namespace, asset, &payment?.to),
+            (Detail::UnknownPayee, _) => self.unknown_payee(context).await?,
             (Detail::CapExceeded, _) if self.refused.definition.cap.is_none() => (
                 format!("the amount of {asset} issued would have more than 38 digits"),
                 "what is paid back to the issuer can be issued again".to_owned(),
@@ -134,6 +134,16 @@ impl Refusal<'_> {
         );
         let hint = format!("the sender was {signer}; sign with a key of {owner} (--key or QUIPU_KEY)");
         Some((format!("only {owner} can {act}"), hint))
+    }
+
+    async fn unknown_payee(&self, context: &mut AssetContext<'_>) -> Option<Explanation> {
+        let payee = &self.refused.payment()?.to;
+        let (cause, hint) = context.no_account(&self.refused.namespace, &self.refused.instruction.asset, payee);
+        if !context.has_left(&payee.owner).await {
+            return Some((cause, hint));
+        }
+        let cause = format!("{cause}, and {}", context.departure(&payee.owner));
+        Some((cause, "pay another account".to_owned()))
     }
 
     async fn id_used(&self, context: &mut AssetContext<'_>) -> Option<Explanation> {

@@ -2,6 +2,9 @@
 //!
 //! The command keeps no state. The ledger remembers each id, so an import is continued by running it again.
 
+mod amounts;
+mod earlier;
+mod ids;
 mod payments;
 mod pipeline;
 
@@ -15,6 +18,7 @@ use quipu_ledger::policy::Detail;
 use quipu_ledger::state::StateKey;
 use serde_json::{Value, json};
 
+use self::earlier::Earlier;
 use self::payments::{ColumnArgs, PaymentFile, PaymentRow};
 use self::pipeline::{ImportSummary, Importer};
 use super::context::AssetContext;
@@ -23,6 +27,7 @@ use crate::commands::data::tx::wait::WaitArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
+use crate::output::progress::Progress;
 use crate::records::{RecordFileArgs, RecordInput};
 use crate::session::{READ_TIMEOUT, Session};
 
@@ -60,7 +65,9 @@ impl Import {
         session.run(async {
             let mut context = AssetContext::online(&session, output).await?;
             let assets = context.assets(&self.namespace).await?;
+            let spinner = Progress::spinner(output, "checking");
             let (rows, findings) = file.prepare(&mut context, &self.namespace).await?;
+            drop(spinner);
             findings.show(output);
             let mut importer = Importer::new(context, assets, output);
             let unpaid = importer.skip_used_ids(&rows).await?;
@@ -83,17 +90,16 @@ impl Import {
             }
             let mut certification = self.wait.wait_for_all(&session, global, summary.highest).await?;
             // No receipt shows a payment that an earlier run has made.
-            if let Some(prepared) = rows
-                .last()
-                .map(|row| &row.prepared)
-                .filter(|_| summary.already == count)
-            {
-                let key = StateKey::new(&self.namespace, &codec::encode(&prepared.id));
+            if let Some(row) = rows.last().filter(|_| summary.already == count) {
+                let (id, instruction) = match row.earlier.as_deref() {
+                    Some(Earlier::Paid(id, made)) => (id, made),
+                    _ => (&row.prepared.id, &row.prepared.instruction),
+                };
+                let key = StateKey::new(&self.namespace, &codec::encode(id));
                 let proof = session
                     .client
                     .proven_record(key, None, global.timeout.unwrap_or(READ_TIMEOUT));
-                let is_paid =
-                    |value: Vec<u8>| codec::decode(&value, value.len()).is_ok_and(|made| prepared.is_repeat_of(&made));
+                let is_paid = |value: Vec<u8>| value == codec::encode(instruction);
                 certification.require(proof, is_paid).await;
             }
             output.done(&certification.add_to(json), certification.text(text.clone()), text)?;

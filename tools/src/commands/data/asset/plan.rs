@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use quipu_client::protocol::TransactionStatus;
+use quipu_ledger::asset::Account;
 use quipu_ledger::limits::MAX_OPERATIONS;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Policy;
@@ -79,6 +80,7 @@ impl<'s> Plan<'s> {
             Step::Operation(operation) => (vec![operation.clone()], None),
             Step::Instruction(draft) => {
                 let prepared = draft.prepare(context, &instructions_of(&self.steps)).await?;
+                context.check_namesake(draft, &prepared).await?;
                 (vec![prepared.to_put()], Some(prepared))
             }
             Step::HandOver { namespace, key, to } => {
@@ -168,8 +170,11 @@ impl<'s> Plan<'s> {
     fn frozen_payees(&self) -> BTreeSet<String> {
         let payments = instructions_of(&self.steps).into_iter().filter_map(Prepared::payment);
         let frozen = payments.filter(|payment| !payment.to.owner.is_listed_in(&self.context.membership));
-        let warning = |payee| format!("the owner of {payee} is no longer in the network, so nobody can spend from it");
-        frozen.map(|payment| warning(self.context.show(&payment.to))).collect()
+        let warning = |payee: &Account| {
+            let (cause, payee) = (self.context.departure(&payee.owner), self.context.show(payee));
+            format!("the owner of {payee} is no longer in the network, so nobody can spend from it: {cause}")
+        };
+        frozen.map(|payment| warning(&payment.to)).collect()
     }
 
     fn has_no_instruction(&self) -> bool {

@@ -1,26 +1,25 @@
 //! Reads and checks a file of payments. Fields stay text until the asset's definition turns an amount into an integer.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use clap::{Args, ValueEnum};
-use quipu_ledger::asset::{Account, Payment};
-use quipu_ledger::codec;
+use clap::Args;
+use quipu_ledger::asset::Payment;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Name;
 
+use super::amounts::{self, DecimalMark, Notation};
+use super::earlier::{self, Earlier};
+use super::ids;
 use crate::commands::data::asset::context::AssetContext;
 use crate::commands::data::asset::draft::{Draft, DraftAction, DraftPayment, Prepared, read_name};
+use crate::commands::data::asset::owners::{Kinds, namesakes};
 use crate::commands::data::tx::import::survey::looks_rounded;
 use crate::error::CliError;
-use crate::records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
+use crate::records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, is_padding, quoted};
 
 /// All rows are kept in memory.
 const MAX_ROWS: usize = 1_000_000;
-/// A derived id is the batch's name, a dash and this many hex digits.
-const DERIVED_DIGITS: usize = 23;
 const MAX_BATCH_BYTES: usize = 40;
-/// A spreadsheet keeps this many digits of a number.
-const SPREADSHEET_DIGITS: usize = 15;
 
 /// Where a file has the parts of a payment.
 #[derive(Args, Debug)]
@@ -50,18 +49,13 @@ pub(super) struct ColumnArgs {
     /// The column with the asset (default: asset, or else currency).
     #[arg(long, value_name = "FIELD")]
     asset_column: Option<String>,
-    /// The decimal mark of the amounts (default: a point; amounts that suggest otherwise are refused). Thousands
-    /// separators are never accepted.
+    /// The decimal mark of the amounts. Needed for amounts such as 1,000 or 12.500, which have two readings.
     #[arg(long, value_enum, value_name = "MARK")]
     decimal_mark: Option<DecimalMark>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum DecimalMark {
-    /// As in 12.50.
-    Point,
-    /// As in 12,50.
-    Comma,
+    /// Compare ids byte for byte, as the ledger does, and do not read the payers' earlier payments. A row that was paid
+    /// with another spelling of its id, or when a name meant another owner, is then paid again.
+    #[arg(long)]
+    exact_ids: bool,
 }
 
 fn read_batch(text: &str) -> Result<String, String> {
@@ -72,11 +66,20 @@ fn read_batch(text: &str) -> Result<String, String> {
 }
 
 /// The rows of a file, before the network has been asked about them.
-pub(super) struct PaymentFile {
-    input: RecordInput,
-    batch: Option<String>,
-    rows: Vec<(u64, Option<Name>, DraftPayment)>,
+pub(super) struct PaymentFile<'a> {
+    input: &'a RecordInput,
+    columns: &'a ColumnArgs,
+    rows: Vec<WrittenRow>,
+    /// The file has semicolons or a decimal comma, as in countries that write a thousand as 1.000.
+    suggests_decimal_comma: bool,
     findings: InputDiagnostics,
+}
+
+struct WrittenRow {
+    line: u64,
+    id: Option<Name>,
+    payment: DraftPayment,
+    is_amount_json_number: bool,
 }
 
 /// A payment that is ready to be signed.
@@ -84,10 +87,18 @@ pub(super) struct PaymentRow {
     pub(super) line: u64,
     pub(super) payment: Payment,
     pub(super) prepared: Prepared,
+    pub(super) payer_kinds: Kinds,
+    pub(super) payee_kinds: Kinds,
+    /// If this is set, the row must not be sent.
+    pub(super) earlier: Option<Box<Earlier>>,
 }
 
-impl PaymentFile {
-    pub(super) fn read(input: &RecordInput, options: &RecordFileArgs, columns: &ColumnArgs) -> Result<Self, CliError> {
+impl<'a> PaymentFile<'a> {
+    pub(super) fn read(
+        input: &'a RecordInput,
+        options: &RecordFileArgs,
+        columns: &'a ColumnArgs,
+    ) -> Result<Self, CliError> {
         let mut records = Rows::open(input, options, &columns.amount_column)?;
         let has_semicolons = records.detected().contains(&("delimiter", ";".into()));
         let mut rows = Vec::new();
@@ -96,9 +107,15 @@ impl PaymentFile {
                 let problem = InputError::whole(format!("has more than {MAX_ROWS} rows")).with_hint("split the file");
                 return Err(input.to_cli_error(problem));
             }
-            let read = columns.payment(&row, has_semicolons).and_then(|payment| {
-                let id = columns.id(&row, records.findings())?;
-                Ok((row.line, id, payment))
+            let read = columns.payment(&row, !options.keep_whitespace).and_then(|payment| {
+                Ok(WrittenRow {
+                    line: row.line,
+                    id: columns.id(&row, records.findings())?,
+                    payment,
+                    is_amount_json_number: row
+                        .find(&columns.amount_column)?
+                        .is_some_and(|it| row.is_json_number(it)),
+                })
             });
             rows.push(read.map_err(|problem| input.to_cli_error(problem))?);
         }
@@ -106,83 +123,157 @@ impl PaymentFile {
             return Err(input.to_cli_error(InputError::whole("holds no records")));
         }
         input.check_unchanged()?;
+        let has_decimal_comma = |row: &WrittenRow| amounts::apparent_mark(&row.payment.amount) == ',';
         Ok(Self {
-            input: input.clone(),
-            batch: columns.batch.clone(),
+            input,
+            columns,
+            suggests_decimal_comma: has_semicolons || rows.iter().any(has_decimal_comma),
             rows,
             findings: records.findings().clone(),
         })
     }
 
-    /// Turns every row into an instruction. A row that repeats an earlier one, with its id, is left out.
+    /// Turns every row into an instruction, and finds those that were paid before. A row that repeats an earlier one,
+    /// with its id, is left out.
     pub(super) async fn prepare(
         mut self,
         context: &mut AssetContext<'_>,
         namespace: &Namespace,
     ) -> Result<(Vec<PaymentRow>, InputDiagnostics), CliError> {
         let (mut rows, mut index_of_id) = (Vec::<PaymentRow>::new(), BTreeMap::new());
-        let mut occurrences = HashMap::new();
-        for (line, id, payment) in self.rows {
-            let (namespace, action) = (namespace.clone(), DraftAction::Transfer(payment));
-            let draft = Draft { namespace, id, action };
-            let mut prepared = draft.prepare(context, &[]).await.map_err(|failure| CliError {
-                message: format!("{}: line {line}: {}", self.input.name().display(), failure.message),
-                hint: format!("nothing was sent; {}", failure.hint)
-                    .trim_end_matches("; ")
-                    .to_owned(),
-                ..failure
-            })?;
-            if let Some(batch) = &self.batch {
-                prepared.id.id = derive_id(batch, &prepared, &mut occurrences)?;
+        let (ColumnArgs { batch, exact_ids, .. }, mut occurrences) = (self.columns, HashMap::new());
+        for written in std::mem::take(&mut self.rows) {
+            let mut row = self.resolve(written, context, namespace).await?;
+            if let Some(batch) = batch {
+                row.prepared.id.id = ids::derive(batch, &row.prepared.instruction, &mut occurrences)?;
             }
-            let is_unknown = |account: &Account| !account.owner.is_listed_in(&context.membership);
-            if prepared
-                .payment()
-                .is_some_and(|it| is_unknown(&it.from) || is_unknown(&it.to))
-            {
-                self.findings
-                    .warn_at(line, "names an owner that is neither a member nor an organisation");
-            }
-            let index = *index_of_id.entry(prepared.id.id.clone()).or_insert(rows.len());
-            match (rows.get(index), prepared.payment().cloned()) {
-                (None, payment) => rows.extend(payment.map(|payment| PaymentRow {
-                    line,
-                    payment,
-                    prepared,
-                })),
-                (Some(first), _) if first.prepared.instruction == prepared.instruction => {
+            let id = &row.prepared.id.id;
+            let key = if *exact_ids {
+                id.as_str().to_owned()
+            } else {
+                ids::canonical(id.as_str())
+            };
+            match rows.get(*index_of_id.entry(key).or_insert(rows.len())) {
+                None => rows.push(row),
+                Some(first) if first.prepared.instruction == row.prepared.instruction => {
                     self.findings
-                        .warn_at(line, "repeats an earlier row with its id, and is paid only once");
+                        .warn_at(row.line, "repeats an earlier row with its id, and is paid only once");
                 }
-                (Some(first), _) => {
-                    let text = format!(
-                        "has the id {} of line {}, but another payment",
-                        prepared.id.id, first.line
-                    );
-                    let problem = InputError::at(line, text).with_hint("give each payment an id of its own");
+                Some(first) => {
+                    let text = format!("has the id {id} of line {}, but another payment", first.line);
+                    let problem = InputError::at(row.line, text).with_hint("give each payment an id of its own");
                     return Err(self.input.to_cli_error(problem));
                 }
             }
         }
+        if !exact_ids {
+            let assets = context.assets(namespace).await?;
+            earlier::find(&mut rows, batch.is_some(), &assets, &context.membership).await?;
+        }
+        self.warn_about(&rows, context).await;
         Ok((rows, self.findings))
     }
-}
 
-/// An id that depends on the batch, the payment, and how many equal payments precede it, but not on the order or the
-/// spelling of the rows. It must never change, or repeating an import with a newer program would pay again.
-fn derive_id(batch: &str, prepared: &Prepared, occurrences: &mut HashMap<Vec<u8>, u64>) -> Result<Name, CliError> {
-    let content = codec::encode(&prepared.instruction);
-    let count = occurrences.entry(content.clone()).or_default();
-    *count = count.saturating_add(1);
-    let hash = quipu_client::file_hash([&content, count.to_be_bytes().as_slice()].concat().as_slice())?;
-    let digits = hash.trim_start_matches("sha256:");
-    Ok(Name::new(format!("{batch}-{digits:.DERIVED_DIGITS$}"))?)
+    async fn resolve(
+        &mut self,
+        mut row: WrittenRow,
+        context: &mut AssetContext<'_>,
+        namespace: &Namespace,
+    ) -> Result<PaymentRow, CliError> {
+        let (line, input) = (row.line, self.input);
+        let locate = |failure: CliError| CliError {
+            message: format!("{}: line {line}: {}", input.name().display(), failure.message),
+            hint: format!("nothing was sent; {}", failure.hint)
+                .trim_end_matches("; ")
+                .to_owned(),
+            ..failure
+        };
+        let definition = context
+            .definition(namespace, &row.payment.asset)
+            .await
+            .map_err(locate)?;
+        row.payment.amount = self.amount(&row, definition.decimals.places())?;
+        let payer_kinds = row.payment.from.as_deref().map_or(Kinds::Stated, Kinds::of);
+        let payee_kinds = Kinds::of(&row.payment.to);
+        let (namespace, id, action) = (namespace.clone(), row.id, DraftAction::Transfer(row.payment));
+        let draft = Draft { namespace, id, action };
+        let prepared = draft.prepare(context, &[]).await.map_err(locate)?;
+        Ok(PaymentRow {
+            line,
+            payment: prepared.payment().expect("a transfer has a payment").clone(),
+            prepared,
+            payer_kinds,
+            payee_kinds,
+            earlier: None,
+        })
+    }
+
+    /// The row's amount with a decimal point and without separators, for an asset with `places` decimal places.
+    fn amount(&mut self, row: &WrittenRow, places: u8) -> Result<String, CliError> {
+        let DraftPayment { amount, asset, .. } = &row.payment;
+        if row.is_amount_json_number {
+            return Ok(amounts::with_certain_point(amount).to_owned());
+        }
+        if amount.contains("E+") {
+            let text = "has an amount with an exponent; check that a spreadsheet has not rounded it";
+            self.findings.warn_at(row.line, text);
+        }
+        let notation = Notation {
+            mark: self.columns.decimal_mark,
+            may_group_with_points: self.suggests_decimal_comma || places < 3,
+        };
+        notation.rewrite(amount, asset.as_str()).map_err(|error| {
+            let problem = InputError::at(row.line, format!("has the amount {}, {error}", quoted(amount)));
+            self.input.to_cli_error(problem.with_hint(error.hint()))
+        })
+    }
+
+    /// Warns about owners that may not be the intended ones, and about rows that were paid with another spelling.
+    async fn warn_about(&mut self, rows: &[PaymentRow], context: &mut AssetContext<'_>) {
+        let mut departed = BTreeSet::new();
+        for row in rows {
+            let (line, Payment { from, to, .. }) = (row.line, &row.payment);
+            if matches!(row.earlier.as_deref(), Some(Earlier::Paid(id, _)) if *id != row.prepared.id) {
+                let text = "was already paid with another spelling of its id, or when a name meant another owner";
+                self.findings.warn_at(line, text);
+            }
+            let mut warnings = BTreeSet::new();
+            for (role, owner, kinds) in [
+                ("payer", &from.owner, row.payer_kinds),
+                ("payee", &to.owner, row.payee_kinds),
+            ] {
+                if owner.is_listed_in(&context.membership) {
+                    if kinds == Kinds::Either
+                        && namesakes(owner)
+                            .iter()
+                            .rev()
+                            .all(|it| it.is_listed_in(&context.membership))
+                    {
+                        warnings.insert(
+                            "names both a member and an organisation, and means the member; write \
+                             member:NAME or organisation:NAME",
+                        );
+                    }
+                } else if !context.has_left(owner).await {
+                    warnings.insert("names an owner that is neither a member nor an organisation");
+                } else if departed.insert(owner) {
+                    let cause = context.departure(owner);
+                    self.findings.warn(format!(
+                        "line {line}: the {role} {cause}, so nobody can spend from its accounts"
+                    ));
+                }
+            }
+            for text in warnings {
+                self.findings.warn_at(line, text);
+            }
+        }
+    }
 }
 
 impl ColumnArgs {
     fn id(&self, row: &Row, findings: &mut InputDiagnostics) -> Result<Option<Name>, InputError> {
         let refuse = |text: &str, hint: &str| Err(InputError::at(row.line, text).with_hint(hint));
-        match (field(row, &self.id_column)?, &self.batch) {
+        match (field(row, &self.id_column, !self.exact_ids)?, &self.batch) {
             (None, Some(_)) => Ok(None),
             (Some(_), Some(_)) => refuse("has an id, which --batch would ignore", "omit --batch"),
             (None, None) => refuse(
@@ -197,9 +288,8 @@ impl ColumnArgs {
                 "format the column as text, and export the original ids again",
             ),
             (Some(id), None) => {
-                let is_fragile = id.len() > SPREADSHEET_DIGITS || (id.len() > 1 && id.starts_with('0'));
-                if is_fragile && id.bytes().all(|byte| byte.is_ascii_digit()) {
-                    let text = "has an id that a spreadsheet may shorten; a copy with changed ids would pay again";
+                if ids::is_fragile(&id) {
+                    let text = "has an id that a spreadsheet may shorten; keep the column formatted as text";
                     findings.warn_at(row.line, text);
                 }
                 name(row, &id).map(Some)
@@ -207,61 +297,41 @@ impl ColumnArgs {
         }
     }
 
-    fn payment(&self, row: &Row, has_semicolons: bool) -> Result<DraftPayment, InputError> {
+    fn payment(&self, row: &Row, trims: bool) -> Result<DraftPayment, InputError> {
         let asset_column = match &self.asset_column {
             Some(column) => column,
             None if row.find("asset")?.is_none() && row.find("currency")?.is_some() => "currency",
             None => "asset",
         };
-        let amount = required(row, &self.amount_column, None, "amount")?;
-        Ok(DraftPayment {
-            to: required(row, &self.to_column, None, "to")?,
-            from: Some(required(row, &self.from_column, self.from.as_deref(), "from")?),
-            asset: name(row, &required(row, asset_column, self.asset.as_deref(), "asset")?)?,
-            amount: self.with_decimal_point(row, amount, has_semicolons)?,
-        })
-    }
-
-    fn with_decimal_point(&self, row: &Row, amount: String, has_semicolons: bool) -> Result<String, InputError> {
-        let refuse = |problem: &str, hint: &str| {
-            Err(InputError::at(row.line, format!("has the amount {}, {problem}", quoted(&amount))).with_hint(hint))
-        };
+        let required = |column, common, role| required(row, column, common, role, trims);
+        let amount = required(&self.amount_column, None, "amount")?;
         let column = row.find(&self.amount_column)?;
         let next = row.names().skip_while(|name| Some(*name) != column).nth(1);
         if next == Some("") && !row.bytes("")?.is_empty() {
-            let hint = "write amounts without a comma, or name that column";
-            return refuse(
-                "followed by a value without a column, so a comma may have split it",
-                hint,
+            let text = format!(
+                "has the amount {}, followed by a value without a column, so a comma may have split it",
+                quoted(&amount)
             );
+            return Err(InputError::at(row.line, text).with_hint("put amounts in double quotes, or name that column"));
         }
-        let may_be_grouped = (amount.split_once('.'))
-            .is_some_and(|(whole, rest)| (1..=3).contains(&whole.len()) && whole != "0" && rest.len() == 3);
-        match self.decimal_mark {
-            Some(DecimalMark::Comma) if amount.contains('.') => {
-                refuse("but the decimal mark is a comma", "remove thousands separators")
-            }
-            Some(DecimalMark::Comma) => Ok(amount.replacen(',', ".", 1)),
-            None if amount.contains(',') => refuse(
-                "whose comma is ambiguous",
-                "if it is the decimal mark, pass --decimal-mark comma; remove thousands separators",
-            ),
-            None if has_semicolons && may_be_grouped => refuse(
-                "whose point may separate thousands in a file with semicolons",
-                "if it is the decimal mark, pass --decimal-mark point; remove thousands separators",
-            ),
-            _ => Ok(amount),
-        }
+        Ok(DraftPayment {
+            to: required(&self.to_column, None, "to")?,
+            from: Some(required(&self.from_column, self.from.as_deref(), "from")?),
+            asset: name(row, &required(asset_column, self.asset.as_deref(), "asset")?)?,
+            amount,
+        })
     }
 }
 
-/// The text of a field, or `None` if the row has no such field. A JSON number is returned as it is written.
-fn field(row: &Row, column: &str) -> Result<Option<String>, InputError> {
+/// The text of a field, or `None` if the row has no such field. A JSON number is returned as it is written. If `trims`
+/// is set, white space around the text is removed in every format.
+fn field(row: &Row, column: &str, trims: bool) -> Result<Option<String>, InputError> {
     let Some(spelled) = row.find(column)? else {
         return Ok(None);
     };
-    match String::from_utf8(row.key(spelled)?.0) {
-        Ok(text) if !text.is_empty() => Ok(Some(text)),
+    let (bytes, _) = row.key(spelled)?;
+    match str::from_utf8(&bytes).map(|text| text.trim_matches(|it| trims && is_padding(it))) {
+        Ok(text) if !text.is_empty() => Ok(Some(text.to_owned())),
         _ => Err(
             InputError::at(row.line, format!("has no text in the field {}", quoted(spelled)))
                 .with_hint(format!("fill it in, or pass --skip-lines {}", row.line)),
@@ -270,8 +340,8 @@ fn field(row: &Row, column: &str) -> Result<Option<String>, InputError> {
 }
 
 /// A field that the row must have, unless the option `--ROLE` gives it as `common`. If both do, they must agree.
-fn required(row: &Row, column: &str, common: Option<&str>, role: &str) -> Result<String, InputError> {
-    match (field(row, column)?, common) {
+fn required(row: &Row, column: &str, common: Option<&str>, role: &str, trims: bool) -> Result<String, InputError> {
+    match (field(row, column, trims)?, common) {
         (Some(text), Some(common)) if text != common => {
             let text = format!(
                 "has {} in the field {}, but --{role} is {}",

@@ -15,6 +15,7 @@ use quipu_ledger::policy::{Detail, Name};
 use quipu_ledger::result::Outcome;
 use tokio::task::JoinSet;
 
+use super::earlier::Earlier;
 use super::payments::PaymentRow;
 use crate::commands::data::asset::context::AssetContext;
 use crate::commands::data::asset::explain::Refusal;
@@ -22,6 +23,7 @@ use crate::commands::data::tx::wait::keep_highest;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
+use crate::records::quoted;
 use crate::rpc::locks::submit_past_locks;
 use crate::rpc::signer::TransactionSigner;
 use crate::rpc::submit::FinalStatus;
@@ -79,25 +81,46 @@ impl<'s> Importer<'s> {
         }
     }
 
-    /// Returns the rows whose ids are unused, and counts the others as already paid or as refused. This only keeps
-    /// refusals out of the chain: it is the ledger that prevents a second payment.
+    /// Returns the rows whose ids are unused, and counts the others as already paid or as refused.
     pub(super) async fn skip_used_ids<'r>(&mut self, rows: &'r [PaymentRow]) -> Result<Vec<&'r PaymentRow>, CliError> {
         let mut unpaid = Vec::new();
         let _spinner = Progress::spinner(self.output, "checking");
-        for rows in rows.chunks(CONCURRENT_READS) {
+        let mut unknown = Vec::new();
+        for row in rows {
+            match &row.earlier {
+                Some(earlier) => self.record_earlier(row, earlier),
+                None => unknown.push(row),
+            }
+        }
+        for rows in unknown.chunks(CONCURRENT_READS) {
             let reads = Vec::from_iter(rows.iter().map(|row| {
                 let (assets, id) = (self.assets.clone(), row.prepared.id.clone());
                 tokio::spawn(async move { assets.instruction(&id).await })
             }));
             for (row, read) in rows.iter().zip(reads) {
                 match read.await.map_err(task_error)?? {
-                    None => unpaid.push(row),
+                    None => unpaid.push(*row),
                     Some(stored) if row.prepared.is_repeat_of(&stored.value) => increment(&mut self.summary.already),
                     Some(stored) => self.explain(row, Detail::IdUsed, stored.height).await,
                 }
             }
         }
         Ok(unpaid)
+    }
+
+    fn record_earlier(&mut self, row: &PaymentRow, earlier: &Earlier) {
+        let (id, purpose) = match earlier {
+            Earlier::Paid(..) => return increment(&mut self.summary.already),
+            Earlier::IdUsed(id) => (id, "something else"),
+            Earlier::Similar(id) => (id, "the same payment, so this row is probably paid"),
+        };
+        let text = format!(
+            "{} has already used the id {} for {purpose}; if the ids are meant to differ, pass --exact-ids",
+            self.context.show_owner(&id.owner),
+            quoted(id.id.as_str())
+        );
+        let refusal = (row.prepared.id.id.clone(), CliError::refused(Detail::IdUsed, text));
+        self.summary.refused.insert(row.line, refusal);
     }
 
     /// Sends the rows. A refusal does not stop the import, but an unknown outcome does.
