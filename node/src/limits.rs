@@ -114,6 +114,18 @@ pub const CACHED_BLOCKS: usize = 2_048;
 /// recently executed ids.
 pub const CACHED_TRANSACTIONS: usize = 65_536;
 
+/// A node serves one request for blocks to each peer in this many milliseconds.
+pub(crate) const BLOCK_REQUEST_INTERVAL_MS: u64 = 25;
+/// The number of such requests that it serves at once after a pause.
+pub(crate) const BLOCK_REQUEST_BURST: u64 = 64;
+
+/// A transaction of a member without grants costs one unit for each started block of this many bytes.
+pub(crate) const READER_UNIT_BYTES: usize = 4096;
+/// The allowance of such a member, in units.
+pub(crate) const READER_BURST_UNITS: u32 = 256;
+/// The allowance regains one unit in this time.
+pub(crate) const READER_UNIT_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The timeouts and size limits of the consensus engine.
 pub const ENGINE_SETTINGS: EngineSettings = EngineSettings {
     election_min_ms: 300,

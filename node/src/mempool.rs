@@ -6,3 +6,4 @@
 pub mod admission;
 pub mod ingress;
 pub mod pool;
+mod readers;

@@ -11,6 +11,7 @@
 //! Invariants: `executed <= min(committed, durable)` and `durable <= appended`, for this node's heights. A block is
 //! passed to the engine only after local execution has produced the execution commitment in its header.
 
+mod block_requests;
 mod certificates;
 mod clock_skew;
 mod commit_claims;
@@ -45,6 +46,7 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::governance::{Governance, Level};
 use quipu_ledger::rules::ChainTip;
 
+use self::block_requests::BlockRequests;
 use self::certificates::CertificateCollector;
 use self::clock_skew::ClockTracker;
 pub use self::event::{Action, Event, ExecutedBlock, Origin, Ticket};
@@ -135,6 +137,7 @@ pub struct Replica {
     clock_sent: Tick,
     deferred: DeferredAppends,
     download: Download,
+    block_requests: BlockRequests,
     future: FutureBranch,
     /// Recently rejected blocks whose execution commitment differs from the local one, if any.
     mismatched: Option<MismatchedBranch>,
@@ -199,6 +202,7 @@ impl Replica {
             clock_sent: Tick(0),
             deferred: DeferredAppends::default(),
             download: Download::default(),
+            block_requests: BlockRequests::default(),
             future: FutureBranch::default(),
             mismatched: None,
             mempool: Mempool::new(MEMPOOL_CAPACITY),
@@ -395,6 +399,7 @@ impl Replica {
     fn on_tick(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         self.check_clock(context, out);
         self.step_engine(context, Input::Tick, out);
+        self.serve_suffix_requests(context, out);
         self.certify_tip(context, out);
         if self.stopping {
             self.transfer_leadership(context, out);
@@ -416,6 +421,8 @@ impl Replica {
         }
         match message {
             Message::Append(append) => self.on_append(context, from, session, append, out),
+            // The peer asks again after its timeout.
+            Message::Want(_) if !self.block_requests.try_admit(from, context.now) => {}
             // A block for repair is one that the engine has accepted before, and it compares the hash.
             Message::Found(_)
             | Message::Want(_)

@@ -1,8 +1,8 @@
 //! Admission of submitted transactions: the checks between the ingress queue and the mempool. One thread runs them, and
 //! verifies signatures in batches.
 //!
-//! The checks run in a fixed order: size, network, known id, expiry, permissions, signature. See
-//! `docs/architecture.md`, "The path of a transaction".
+//! The checks run in a fixed order: size, network, known id, expiry, permissions, signature, and the limits for members
+//! without grants. See `docs/architecture.md`, "The path of a transaction".
 //!
 //! Invariant: only a `VerifiedTransaction` is passed on. The permission check here is advisory: execution repeats it
 //! and has the final say.
@@ -83,9 +83,18 @@ impl Admitter {
         let (transactions, submitters) = self.check_batch(batch);
         let results = self.verified.verify_all(transactions);
         let mut transactions = Vec::with_capacity(results.len());
+        let (mut readers, membership, time) = (ingress.readers.lock(), self.members.now(), self.status.executed_time());
         for (result, submitter) in results.into_iter().zip(submitters) {
             match result {
-                Ok(transaction) => transactions.push((transaction, submitter)),
+                // A peer has applied the limits to its own client, and would not learn of a rejection.
+                Ok(transaction) if matches!(submitter, Submitter::Peer { .. }) => {
+                    transactions.push((transaction, submitter));
+                }
+                Ok(transaction) => match readers.check(&transaction, &membership, &self.store, time) {
+                    Ok(None) => transactions.push((transaction, submitter)),
+                    Ok(Some(rejection)) => submitter.reply(ResponseBody::Rejected(rejection)),
+                    Err(error) => submitter.reply(ResponseBody::Unavailable(store_error_to_unavailable(&error))),
+                },
                 Err(_) => {
                     if let Submitter::Peer { slot, .. } = submitter {
                         ingress.mark_untrusted(slot);

@@ -25,6 +25,7 @@ use quipu_crypto::id::{Slot, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::transaction::SignedTransaction;
 
+use super::readers::ReaderLimits;
 use crate::limits::{ADMISSION_BATCH, ADMISSION_BATCH_BYTES, ADMISSION_WAIT_MS, INGRESS_CAPACITY, MAX_RETRY_AFTER_MS};
 use crate::membership::CurrentMembership;
 use crate::protocol::peer::TransactionBytes;
@@ -150,6 +151,8 @@ impl IngressGauge {
 pub struct IngressReceiver {
     queue: Arc<Mutex<IngressState>>,
     wakeup: Receiver<()>,
+    /// State of the admission thread. It is here because outside code builds `Admitter`, which so cannot gain fields.
+    pub(super) readers: Mutex<ReaderLimits>,
 }
 
 impl IngressSender {
@@ -166,6 +169,7 @@ impl IngressSender {
         let receiver = IngressReceiver {
             queue: Arc::clone(&queue),
             wakeup: wakeup_receiver,
+            readers: Mutex::default(),
         };
         let sender = Self {
             members,

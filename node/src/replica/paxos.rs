@@ -72,14 +72,24 @@ impl Replica {
                 let message = PaxosMessage::HeartbeatReply(reply);
                 self.step_paxos(context, PaxosInput { from, session, message }, out);
             }
+            PeerFrameV3::Paxos(message @ PaxosMessage::SuffixRequest(_)) => {
+                self.block_requests.push(PaxosInput { from, session, message });
+                self.serve_suffix_requests(context, out);
+            }
             PeerFrameV3::Paxos(
                 message @ (PaxosMessage::HeartbeatRequest { .. }
                 | PaxosMessage::Prepare(_)
                 | PaxosMessage::Promise(_)
-                | PaxosMessage::SuffixRequest(_)
                 | PaxosMessage::RelayedHello { .. }
                 | PaxosMessage::RelayedWelcome { .. }),
             ) => self.step_paxos(context, PaxosInput { from, session, message }, out),
+        }
+    }
+
+    /// Passes on the peers' requests for pieces that are within the rate limit.
+    pub(super) fn serve_suffix_requests(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        for request in self.block_requests.take_due(context.now) {
+            self.step_paxos(context, request, out);
         }
     }
 

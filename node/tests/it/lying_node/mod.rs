@@ -1,6 +1,7 @@
 //! What one dishonest node can and cannot do, on both engines. `docs/security.md` claims what these tests show.
 
 mod receipts;
+mod requests;
 mod seeded;
 
 use quipu_consensus::block::Block as _;

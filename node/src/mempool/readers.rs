@@ -1,0 +1,151 @@
+//! Limits on what a *reader*, a member whom no namespace grants write access, can add to the ledger.
+//!
+//! Execution accepts three kinds of transaction from any member: those with only conditions, governance requests, and
+//! the steps of intents, links and shards. Each stays in the chain even if it fails, and a step can leave a record in
+//! the state. A reader may relay for writers, so a node cannot reject them all. Instead:
+//!
+//! - On a ledger that has never been linked, a reader cannot record an intent that no writer has signed.
+//! - Every transaction of a reader is charged to an allowance, which refills slowly. The charge is refunded if the
+//!   transaction turns out to be an applied step that served a writer.
+//!
+//! This is each node's policy towards its own clients, and not a rule of execution.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use quipu_client::protocol::Rejection;
+use quipu_crypto::id::{TimeMs, TransactionId};
+use quipu_crypto::key::PublicKey;
+use quipu_ledger::intent::StatusRecord;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::result::Outcome;
+use quipu_ledger::step::Step;
+use quipu_ledger::store::{ReadView, Store, StoreError};
+use quipu_ledger::system::system_namespace;
+use quipu_ledger::transaction::SignedTransaction;
+
+use crate::limits::{MAX_RETRY_AFTER_MS, READER_BURST_UNITS, READER_UNIT_BYTES, READER_UNIT_INTERVAL};
+
+/// The least time between two lookups of one reader's refundable transactions.
+const REFUND_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The allowance of each reader that has sent a transaction.
+#[derive(Debug, Default)]
+pub(super) struct ReaderLimits(HashMap<PublicKey, Allowance>);
+
+#[derive(Debug)]
+struct Allowance {
+    /// The time that the allowance needs to refill, as of `updated_at`.
+    debt: Duration,
+    updated_at: Instant,
+    /// Steps that have not been executed yet, each with its expiry and its charge.
+    refundable: Vec<(TransactionId, TimeMs, Duration)>,
+    has_warned: bool,
+}
+
+impl ReaderLimits {
+    /// Charges a transaction if its sender is a reader, or says why it is rejected. The caller has verified its
+    /// signature, so that a stranger cannot use up a reader's allowance.
+    pub(super) fn check(
+        &mut self,
+        transaction: &SignedTransaction,
+        membership: &Membership,
+        store: &Store,
+        executed_time: TimeMs,
+    ) -> Result<Option<Rejection>, StoreError> {
+        let body = transaction.body();
+        let Some(member) = membership.member(&body.sender) else {
+            return Ok(Some(Rejection::UnknownMember));
+        };
+        // The first test is only a shortcut for the second.
+        if body
+            .operations
+            .iter()
+            .any(|it| membership.may_write(member, it.namespace()))
+            || is_writer(&body.sender, membership)
+        {
+            return Ok(None);
+        }
+        let (view, step) = (store.view()?, Step::of(&body.operations));
+        let serves_writer = step.map(|step| serves_writer(&step, membership, &view)).transpose()?;
+        // With links, such a step may be needed to release locks on another ledger.
+        if serves_writer == Some(false) && !view.may_have_locks() {
+            return Ok(Some(Rejection::NotPermitted {
+                operation: 0,
+                namespace: system_namespace(),
+            }));
+        }
+        let allowance = self.0.entry(body.sender).or_insert_with(|| Allowance {
+            debt: Duration::ZERO,
+            updated_at: Instant::now(),
+            refundable: Vec::new(),
+            has_warned: false,
+        });
+        allowance.update(&view, executed_time);
+        if allowance.debt >= READER_UNIT_INTERVAL.saturating_mul(READER_BURST_UNITS) {
+            if !std::mem::replace(&mut allowance.has_warned, true) {
+                tracing::warn!(
+                    member = member.name,
+                    "a member without grants has used up its allowance of transactions"
+                );
+            }
+            return Ok(Some(Rejection::Busy {
+                retry_after_ms: MAX_RETRY_AFTER_MS,
+            }));
+        }
+        let units = transaction.bytes().len().div_ceil(READER_UNIT_BYTES);
+        let charge = READER_UNIT_INTERVAL.saturating_mul(units.try_into().unwrap_or(u32::MAX));
+        allowance.debt = allowance.debt.saturating_add(charge);
+        if serves_writer == Some(true) {
+            allowance.refundable.push((transaction.id(), body.expires_at, charge));
+        }
+        Ok(None)
+    }
+}
+
+impl Allowance {
+    /// Credits the time that has passed, and the steps that have been applied.
+    fn update(&mut self, view: &ReadView<'_>, executed_time: TimeMs) {
+        let mut credit = self.updated_at.elapsed();
+        if credit < REFUND_INTERVAL {
+            return;
+        }
+        self.updated_at = Instant::now();
+        self.refundable.retain(|(id, expires_at, charge)| {
+            let Ok(Some(executed)) = view.transaction(*id) else {
+                return executed_time < *expires_at;
+            };
+            if executed.result.outcome == Outcome::Applied {
+                credit = credit.saturating_add(*charge);
+            }
+            false
+        });
+        self.debt = self.debt.saturating_sub(credit);
+        self.has_warned &= !self.debt.is_zero();
+    }
+}
+
+fn is_writer(key: &PublicKey, membership: &Membership) -> bool {
+    let mut namespaces = membership.namespaces.iter();
+    membership
+        .member(key)
+        .is_some_and(|member| namespaces.any(|listed| membership.may_write(member, &listed.name)))
+}
+
+/// Whether the step can be applied only if a writer has signed its intent, or if it follows from an earlier record.
+/// Execution verifies the signatures and proofs on which this relies.
+fn serves_writer(step: &Step, membership: &Membership, view: &ReadView<'_>) -> Result<bool, StoreError> {
+    Ok(match step {
+        Step::Execute(signed) | Step::Prepare(signed) | Step::Refuse(signed, _) => {
+            signed.intent.legs.iter().any(|leg| is_writer(&leg.signer, membership))
+        }
+        // An expired intent is aborted without signatures, so it may be an invented one.
+        Step::Decide { intent, proofs, .. } => {
+            !proofs.is_empty()
+                || view
+                    .get(&system_namespace(), &StatusRecord::key(intent.id()))?
+                    .is_some()
+        }
+        _ => true,
+    })
+}

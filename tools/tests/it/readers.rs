@@ -1,0 +1,107 @@
+//! What a member without grants can add to a ledger.
+
+use std::time::{Duration, Instant};
+
+use quipu_client::protocol::ResponseBody;
+use quipu_client::{Client, ClientSettings, KnownNetwork};
+use quipu_crypto::key::SecretKey;
+use quipu_crypto::key_file;
+use quipu_genesis::ceremony;
+use quipu_ledger::intent::{Decision, Intent, Leg, SignedIntent};
+use quipu_ledger::operation::{Condition, Namespace, Operation};
+use quipu_ledger::policy::Name;
+use quipu_ledger::result::Outcome;
+use quipu_ledger::step::Step;
+use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use quipu_node::clock;
+use quipu_testkit::wait_for;
+
+use crate::run::network::Network;
+
+#[test]
+fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
+    let devnet = Network::up(1);
+    for line in [
+        "network upgrade",
+        "key generate reader.key",
+        "member add reader reader.key",
+    ] {
+        devnet.ok(line);
+    }
+    let [reader, writer] = ["reader.key", "client.key"].map(|file| key_file::read(&devnet.path(file), None).unwrap());
+    let genesis = ceremony::read_complete(&devnet.path("genesis.toml")).unwrap();
+    let (network, runtime) = (genesis.network_id(), quipu_client::transport::runtime().unwrap());
+    let send = |key: &SecretKey, operations: Vec<Operation>| {
+        let body = TransactionBody {
+            version: TRANSACTION_VERSION,
+            network,
+            sender: key.public(),
+            nonce: rand::random(),
+            expires_at: clock::wall().plus(60_000),
+            operations,
+            memo: Vec::new(),
+        };
+        let transaction = SignedTransaction::sign(body, key).unwrap();
+        // A client that has been told to wait would answer "busy" without asking the node.
+        let client = Client::for_network(KnownNetwork::new(genesis.block()), key, ClientSettings::default()).unwrap();
+        match runtime
+            .block_on(client.offer(&transaction, Duration::from_secs(60)))
+            .unwrap()
+        {
+            ResponseBody::Executed(status) if status.outcome == Outcome::Applied => "applied",
+            ResponseBody::Executed(_) => "failed",
+            ResponseBody::Rejected(rejection) => rejection.code(),
+            other => panic!("{other:?}"),
+        }
+    };
+    let relay = |step: Step| send(&reader, step.operations(network, &|_| None));
+    // These cost 8 units of the allowance of 256, and 16 in a step that applies them.
+    let condition = Operation::Require {
+        namespace: Namespace::new("default").unwrap(),
+        key: vec![b'k'; 1024],
+        condition: Condition::Absent,
+    };
+    let conditions = vec![condition; 30];
+    let intent = |key: &SecretKey, lifetime_ms| {
+        let (signer, operations) = (key.public(), conditions.clone());
+        let mut signed = SignedIntent::new(Intent {
+            nonce: rand::random(),
+            deadline: clock::wall().plus(lifetime_ms),
+            home: network,
+            legs: vec![Leg {
+                network,
+                signer,
+                operations,
+            }],
+        });
+        signed.sign(key);
+        signed
+    };
+    let refuse = |signed| Step::Refuse(signed, Name::new("intent_expired").unwrap());
+    let abort = |signed: SignedIntent| Step::Decide {
+        intent: signed.intent,
+        decision: Decision::Abort,
+        proofs: Vec::new(),
+    };
+
+    let invented = [
+        Step::Execute(intent(&reader, 600_000)),
+        refuse(intent(&reader, 0)),
+        abort(intent(&writer, 0)),
+    ];
+    assert_eq!(invented.map(relay), ["not_permitted"; 3]);
+    let expired = intent(&writer, 0);
+    assert_eq!([refuse(expired.clone()), abort(expired)].map(relay), ["applied"; 2]);
+    for _ in 0..20 {
+        wait_for("applied steps have been refunded", || {
+            let answer = relay(Step::Execute(intent(&writer, 600_000)));
+            (answer == "applied").then_some(()).ok_or(answer)
+        });
+    }
+
+    let (started, unsigned) = (Instant::now(), SignedIntent::new(intent(&writer, 600_000).intent));
+    let answers = (0..24).flat_map(|_| [relay(refuse(unsigned.clone())), send(&reader, conditions.clone())]);
+    let recorded = answers.filter(|answer| *answer != "busy").count() as u64;
+    assert!(recorded <= 33 + started.elapsed().as_secs() / 80, "{recorded}");
+    assert_eq!(send(&writer, conditions.clone()), "applied");
+}
