@@ -19,7 +19,8 @@ const TEST_INSTALL: &str = include_str!("package/test_install.sh");
 /// The `PATH` inside the chroot.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const COMPOSE: &str = "node/packaging/docker/compose.yaml";
-const UNIT: &str = "node/packaging/quipu-node.service";
+/// The systemd units in `node/packaging`.
+const UNITS: [&str; 2] = ["quipu-node.service", "quipu-archive-peer.service"];
 
 /// `cargo xtask package`.
 pub(crate) fn run(root: &Path, built: Option<&Path>, test: bool) -> anyhow::Result<()> {
@@ -90,7 +91,9 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
             "testing the package needs Debian, root, systemd and cargo-deb",
         ));
     }
-    check_unit(root, &programs.join("quipu-node"))?;
+    for name in UNITS {
+        check_unit(root, name, &programs.join("quipu-node"))?;
+    }
     let folder = tempfile::Builder::new().prefix("quipu-package-").tempdir()?;
     let chroot = folder.path();
     let made = command::succeeds(
@@ -127,10 +130,10 @@ fn loopback_address() -> String {
 }
 
 /// Checks the unit file with systemd. The program's path is replaced, because systemd requires it to exist.
-fn check_unit(root: &Path, program: &Path) -> anyhow::Result<()> {
+fn check_unit(root: &Path, name: &str, program: &Path) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
-    let unit = folder.path().join("quipu-node.service");
-    let text = std::fs::read_to_string(root.join(UNIT))?;
+    let unit = folder.path().join(name);
+    let text = std::fs::read_to_string(root.join("node/packaging").join(name))?;
     std::fs::write(
         &unit,
         text.replace("/usr/bin/quipu-node", &program.display().to_string()),
@@ -144,7 +147,7 @@ fn check_unit(root: &Path, program: &Path) -> anyhow::Result<()> {
     let errors = String::from_utf8_lossy(&output.stderr);
     // systemd also reports problems in this machine's own units.
     let ours: Vec<&str> = errors.lines().filter(|line| line.contains("quipu")).collect();
-    ensure!(ours.is_empty(), "systemd rejects the unit: {}", ours.join("; "));
-    println!("   systemd accepts the unit");
+    ensure!(ours.is_empty(), "systemd rejects {name}: {}", ours.join("; "));
+    println!("   systemd accepts {name}");
     Ok(())
 }

@@ -53,9 +53,22 @@ $as_quipu $start 2>node.log &
 nodes=$!
 wait_for quipu --network genesis.toml tx put greeting hello --key client.key
 quipu doctor /var/lib/quipu || { cat node.log; exit 1; }
-kill "$nodes"
-wait "$nodes"
-say "a node of the package took a transaction, and ended when it was told to"
+
+unit=/usr/lib/systemd/system/quipu-archive-peer.service
+home=$(sed -n 's/^WorkingDirectory=//p' $unit)
+install -d -o quipu -g quipu -m 0750 "$home"
+install -o quipu -g quipu -m 0600 genesis.toml "$home/"
+install -o quipu -g quipu -m 0600 client.key "$home/member.key"
+# shellcheck disable=SC2086 # each word is an argument
+QUIPU_PEER_OPTIONS="--address $host:7600 --listen $host:7600 --max-size 1GB" \
+    $as_quipu sh -c "cd $home && exec $(sed -n 's/^ExecStart=//p' $unit)" 2>peer.log &
+nodes="$! $nodes"
+wait_for quipu --network genesis.toml archive create one --to "ring://$host:7600" --key client.key
+for process in $nodes; do
+    kill "$process"
+    wait "$process"
+done
+say "a node of the package took a transaction, an archive peer stored it, and both ended when they were told to"
 
 # Run the compose file's commands without Docker, in a folder instead of a volume.
 mkdir trial
