@@ -20,11 +20,11 @@ use quipu_ledger::store::{Store, StoreError};
 use tokio::sync::watch;
 
 use self::create::BackupDir;
-pub use self::restore::{RestoreError, RestoredNode, restore};
+pub use self::restore::{RestoreError, RestoredNode, restore, restore_with};
 use crate::clock;
 #[doc(hidden)]
 pub use crate::compat::in_backup::*;
-use crate::config::ConfigFile;
+use crate::config::{ConfigFile, NodeSettings};
 use crate::limits::LONG_POLL_TIMEOUT;
 use crate::telemetry::status::SharedStatus;
 
@@ -58,6 +58,8 @@ impl BackupService {
     pub fn new(dir: &Path, config: &ConfigFile, store: Store, status: Arc<SharedStatus>) -> Self {
         let backup_dir = BackupDir {
             dir: dir.join(&config.backup.dir),
+            node_dir: dir.to_owned(),
+            initial_settings: NodeSettings::read(dir).ok(),
             min_free: config.min_free(),
             write_buffer_bytes: u64::try_from(config.store().write_buffers).unwrap_or(u64::MAX),
         };

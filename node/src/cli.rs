@@ -17,7 +17,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
-use quipu_node::config::{CONFIG_FILE, ConfigFile, NEXT_PUBLIC_FILE, PUBLIC_FILE, node_dir};
+use quipu_node::config::{CONFIG_FILE, ConfigFile, NEXT_PUBLIC_FILE, NodeSettings, PUBLIC_FILE, node_dir};
 use quipu_node::help_examples::WithExamples as _;
 use quipu_node::inbox::ExitReason;
 use quipu_node::passphrase::PassphraseArgs;
@@ -142,6 +142,9 @@ struct InitArgs {
     /// Address to listen on (default: the port of --address on every interface)
     #[arg(long)]
     listen: Option<SocketAddr>,
+    /// Take the settings, except the addresses, from this node directory, backup or node.toml
+    #[arg(long, value_name = "PATH")]
+    settings: Option<PathBuf>,
     /// TCP address of the health and metrics endpoints (default: 127.0.0.1, at the node's port plus 100)
     #[arg(long, value_name = "LISTEN")]
     operations: Option<SocketAddr>,
@@ -229,6 +232,7 @@ impl InitArgs {
             name,
             address,
             listen,
+            settings,
             operations,
             passphrase,
         } = self;
@@ -237,6 +241,10 @@ impl InitArgs {
             .with_context(|| format!("--address {address}: expected host:port, for example node1.example.org:7400"))?;
         let mut config = node_dir::default_config(listen);
         config.operations.listen = operations.or(config.operations.listen);
+        let config = match settings {
+            Some(source) => NodeSettings::read(&source)?.for_node(&dir, listen, operations)?,
+            None => (&config).into(),
+        };
         let options = node_dir::InitOptions {
             dir,
             name,
@@ -244,7 +252,10 @@ impl InitArgs {
             listen,
             passphrase: passphrase.read(true)?,
         };
-        let public = node_dir::init_with(&options, &config)?;
+        let public = node_dir::init_from(&options, &config)?;
+        for note in &config.notes {
+            logging::print_line(&format!("quipu-node: note: {note}"));
+        }
         print_stdout(&format!(
             "node '{}' created in {}\nkey          {}\nincarnation  {}\npublic file  {}\n\
              Send the public file to the person who assembles the genesis, then copy genesis.toml into the directory.",

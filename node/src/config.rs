@@ -8,6 +8,7 @@ mod archive;
 mod deny;
 mod extra;
 pub mod http;
+mod inherit;
 mod invalid;
 pub mod node_dir;
 mod proxy;
@@ -16,6 +17,7 @@ pub mod staging;
 mod text;
 mod timing;
 
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -27,6 +29,7 @@ use serde::{Deserialize, Serialize};
 pub use self::admin::AdminConfig;
 pub use self::archive::{ArchiveConfig, CredentialsKind};
 pub use self::extra::ExtraSections;
+pub use self::inherit::{NewConfig, NodeSettings};
 pub(crate) use self::invalid::InvalidSetting;
 pub use self::proxy::Proxy;
 pub use self::scrub::ScrubRate;
@@ -53,6 +56,7 @@ pub(crate) const STATE_SYNC_DIR: &str = "arrival";
 pub const PUBLIC_FILE: &str = "node.pub.toml";
 /// Maximum size of the configuration file, in bytes.
 const MAX_CONFIG_BYTES: u64 = 64 * 1024;
+const HEADING: &str = "# Configuration of a Quipu node. Validate it with `quipu-node config check`.\n";
 const MIB: usize = 1024 * 1024;
 
 /// The contents of `node.toml`.
@@ -247,25 +251,39 @@ pub enum ConfigError {
 /// [`ConfigError`] names the file and the field.
 pub fn read_all(dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> {
     let path = dir.join(CONFIG_FILE);
-    let read_error = |source: std::io::Error| match source.kind() {
-        std::io::ErrorKind::NotFound => ConfigError::NoConfig { dir: dir.to_owned() },
-        _ => ConfigError::Read {
-            path: path.clone(),
-            source,
-        },
-    };
-    let length = std::fs::metadata(&path).map_err(read_error)?.len();
-    if length > MAX_CONFIG_BYTES {
-        return Err(ConfigError::TooLong { path, length });
+    match read_text(&path) {
+        Err(ConfigError::Read { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
+            Err(ConfigError::NoConfig { dir: dir.to_owned() })
+        }
+        text => parse(&text?, &path, dir),
     }
-    let bytes = std::fs::read(&path).map_err(read_error)?;
+}
+
+fn read_text(path: &Path) -> Result<String, ConfigError> {
+    let (path, mut bytes) = (path.to_owned(), Vec::new());
+    let length = std::fs::File::open(&path).and_then(|file| {
+        // A pipe has no length in its metadata.
+        let read = (&file).take(MAX_CONFIG_BYTES + 1).read_to_end(&mut bytes)?;
+        Ok(file.metadata()?.len().max(read as u64))
+    });
+    match (length, text::decode(&bytes)) {
+        (Err(source), _) => Err(ConfigError::Read { path, source }),
+        (Ok(length), _) if length > MAX_CONFIG_BYTES => Err(ConfigError::TooLong { path, length }),
+        (_, Err(error)) => Err(ConfigError::Invalid {
+            path,
+            message: error.to_string(),
+        }),
+        (_, Ok(text)) => Ok(text.to_owned()),
+    }
+}
+
+/// Parses and checks the `text` of the file `path`, for a node in `dir`.
+fn parse(text: &str, path: &Path, dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> {
     let invalid = |error: &dyn std::error::Error| ConfigError::Invalid {
-        path: path.clone(),
+        path: path.to_owned(),
         message: error.to_string(),
     };
-    let (config, extra) = text::decode(&bytes)
-        .and_then(extra::parse)
-        .map_err(|error| invalid(&error))?;
+    let (config, extra) = extra::parse(text).map_err(|error| invalid(&error))?;
     config
         .check()
         .and_then(|()| extra.check(dir))
@@ -326,7 +344,7 @@ impl ConfigFile {
     #[must_use]
     pub fn to_toml(&self) -> String {
         let body = toml::to_string(self).unwrap_or_default();
-        format!("# Configuration of a Quipu node. Validate it with `quipu-node config check`.\n{body}")
+        format!("{HEADING}{body}")
     }
 
     /// The store options, with the configured memory limits.

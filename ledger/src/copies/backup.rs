@@ -6,6 +6,7 @@
 //! is the verifier's job.
 
 mod manifest;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 pub use manifest::{BackupManifest, FileRecord, MAX_MANIFEST_BYTES, ManifestError};
 use quipu_crypto::hash::{Context, Hasher};
+pub use settings::{SETTINGS_FILE, read_settings, write_settings};
 
 #[doc(hidden)]
 pub use crate::compat::in_backup::*;

@@ -12,6 +12,7 @@ use quipu_genesis::text::write_time;
 use quipu_ledger::backup::{self, BackupError, BackupManifest, BackupProgress, STORE_DIR};
 use quipu_ledger::store::{Store, StoreError};
 
+use crate::config::NodeSettings;
 use crate::storage::disk_monitor;
 use crate::storage::disk_monitor::DiskSpace;
 
@@ -21,6 +22,9 @@ const GROWTH_MARGIN: u64 = 128 * 1024 * 1024;
 /// The directory that receives a node's backups.
 pub(super) struct BackupDir {
     pub(super) dir: PathBuf,
+    pub(super) node_dir: PathBuf,
+    /// The settings with which the node started. A backup gets them if `node.toml` has become invalid since.
+    pub(super) initial_settings: Option<NodeSettings>,
     /// Minimum free disk space that must remain, in bytes.
     pub(super) min_free: u64,
     /// Configured size of the store's write buffers, in bytes. A backup flushes them, which takes disk space.
@@ -70,7 +74,10 @@ impl BackupDir {
                 floor,
             });
         }
-        let result = write_backup(&temp_dir, store, node, progress).and_then(|manifest| {
+        let settings = NodeSettings::read(&self.node_dir)
+            .ok()
+            .or_else(|| self.initial_settings.clone());
+        let result = write_backup(&temp_dir, store, node, settings, progress).and_then(|manifest| {
             let name = format!("{}-{node}", write_time(now).replace(':', "-"));
             let final_dir = dir.join(name);
             let publish = || {
@@ -91,10 +98,14 @@ fn write_backup(
     temp_dir: &Path,
     store: &Store,
     node: &str,
+    settings: Option<NodeSettings>,
     progress: BackupProgress<'_>,
 ) -> Result<BackupManifest, CreateBackupError> {
     fs::create_dir(temp_dir).map_err(io_error(temp_dir))?;
     store.checkpoint(&temp_dir.join(STORE_DIR))?;
+    if let Some(settings) = settings {
+        settings.write_to_backup(temp_dir)?;
+    }
     Ok(backup::seal(temp_dir, node, progress)?)
 }
 
@@ -142,6 +153,8 @@ mod tests {
         let store = store(&home.path().join("data"));
         let mut folder = BackupDir {
             dir: home.path().join("a/b"),
+            node_dir: home.path().to_owned(),
+            initial_settings: None,
             min_free: u64::MAX,
             write_buffer_bytes: 1,
         };

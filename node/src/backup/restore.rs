@@ -15,7 +15,7 @@ use quipu_ledger::store::{OpenError, Store};
 
 use crate::config::node_dir::{InitError, InitOptions};
 use crate::config::staging::Staging;
-use crate::config::{CONFIG_FILE, DATA_DIR, GENESIS_FILE, node_dir};
+use crate::config::{CONFIG_FILE, DATA_DIR, GENESIS_FILE, NewConfig, NodeSettings, node_dir};
 
 /// The result of a successful restore.
 #[derive(Clone, Debug)]
@@ -83,7 +83,8 @@ pub enum RestoreError {
 }
 
 /// Creates a node from the backup in `backup`, in the directory `options.dir`. If that exists, it may hold only
-/// `lost+found`, an empty `data` directory and a copy of the genesis file, and it keeps its owner and mode.
+/// `lost+found`, an empty `data` directory and a copy of the genesis file, and it keeps its owner and mode. The node
+/// gets the settings in the backup, if that has any.
 ///
 /// # Errors
 /// Returns a [`RestoreError`], and leaves the directory as it was.
@@ -91,6 +92,25 @@ pub fn restore(
     backup: &Path,
     genesis: &Path,
     options: &InitOptions,
+    progress: BackupProgress<'_>,
+) -> Result<RestoredNode, RestoreError> {
+    let config = NodeSettings::of_backup(backup).and_then(|settings| match settings {
+        Some(settings) => settings.for_node(&options.dir, options.listen, None),
+        None => Ok((&node_dir::default_config(options.listen)).into()),
+    });
+    let config = config.map_err(io::Error::other).map_err(io_error(backup))?;
+    restore_with(backup, genesis, options, &config, progress)
+}
+
+/// Like [`restore()`], but the node gets `config` instead of the settings in the backup.
+///
+/// # Errors
+/// The same as for [`restore()`].
+pub fn restore_with(
+    backup: &Path,
+    genesis: &Path,
+    options: &InitOptions,
+    config: &NewConfig,
     progress: BackupProgress<'_>,
 ) -> Result<RestoredNode, RestoreError> {
     let manifest = BackupManifest::read(backup)?;
@@ -117,11 +137,10 @@ pub fn restore(
     if !staging.is_vacant(allowed).map_err(io_error(dir))? {
         return Err(RestoreError::Exists { dir: dir.clone() });
     }
-    let public =
-        node_dir::stage(&staging, options, &node_dir::default_config(options.listen)).map_err(|error| match error {
-            InitError::Exists { dir } => RestoreError::Exists { dir },
-            other => other.into(),
-        })?;
+    let public = node_dir::stage(&staging, options, config).map_err(|error| match error {
+        InitError::Exists { dir } => RestoreError::Exists { dir },
+        other => other.into(),
+    })?;
     let data = staging.path().join(DATA_DIR);
     manifest.copy_store(backup, &data, progress)?;
     Store::reset_incarnation(&data, public.incarnation)?;

@@ -18,7 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::http::HttpSettings;
 use crate::config::staging::Staging;
-use crate::config::{CONFIG_FILE, ConfigFile, DATA_DIR, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, PUBLIC_FILE};
+use crate::config::{
+    CONFIG_FILE, ConfigFile, DATA_DIR, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, NewConfig, PUBLIC_FILE,
+};
 
 /// The default port of the admin server is the node's port plus this offset.
 const ADMIN_PORT_OFFSET: u16 = 100;
@@ -123,6 +125,14 @@ pub fn init(options: &InitOptions) -> Result<NodeFile, InitError> {
 /// # Errors
 /// The same as for [`init`].
 pub fn init_with(options: &InitOptions, config: &ConfigFile) -> Result<NodeFile, InitError> {
+    init_from(options, &config.into())
+}
+
+/// Like [`init`], but writes a configuration that can have every section, such as an inherited one.
+///
+/// # Errors
+/// The same as for [`init`].
+pub fn init_from(options: &InitOptions, config: &NewConfig) -> Result<NodeFile, InitError> {
     let dir = &options.dir;
     let io_error = |source| InitError::File {
         path: dir.clone(),
@@ -142,7 +152,7 @@ pub fn init_with(options: &InitOptions, config: &ConfigFile) -> Result<NodeFile,
 }
 
 /// Writes the files of a new node into `staging`.
-pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &ConfigFile) -> Result<NodeFile, InitError> {
+pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &NewConfig) -> Result<NodeFile, InitError> {
     let InitOptions {
         name,
         address,
@@ -168,7 +178,7 @@ pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &ConfigFil
     public
         .write(&dir.join(PUBLIC_FILE))
         .map_err(|error| InitError::Public(error.to_string()))?;
-    write_new(&dir.join(CONFIG_FILE), &config.to_toml())?;
+    write_new(&dir.join(CONFIG_FILE), &config.text)?;
     sync_dir(dir)?;
     Ok(public)
 }

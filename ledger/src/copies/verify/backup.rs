@@ -11,7 +11,7 @@ use super::report::{
     VerifyReport,
 };
 use crate::chain::block::Block;
-use crate::copies::backup::{self, BackupError, BackupManifest, FileMismatch, MANIFEST_FILE, STORE_DIR};
+use crate::copies::backup::{self, BackupError, BackupManifest, FileMismatch, MANIFEST_FILE, SETTINGS_FILE, STORE_DIR};
 use crate::storage::store::StoreSummary;
 
 /// Verifies the backup in `dir` against the block `genesis`. Compares every file with the manifest and, only if they
@@ -60,6 +60,18 @@ pub fn audit_backup(
     }
     let data = dir.join(STORE_DIR);
     let mut audit = audit_store(&data, genesis, options, progress)?;
+    match backup::read_settings(dir) {
+        Ok(_) => {}
+        Err(BackupError::WrongFile { .. }) => {
+            let detail = "its content does not match the hash in its first line".to_owned();
+            let location = FindingLocation::File(SETTINGS_FILE.to_owned());
+            audit
+                .report
+                .findings
+                .push(FindingKind::ChangedFile.at(location, detail));
+        }
+        Err(error) => return Err(VerifyError::Backup(error)),
+    }
     match backup::read_store_summary(&data) {
         Ok(summary) => {
             let differs = differences(&manifest.standing, &summary)

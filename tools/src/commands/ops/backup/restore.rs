@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quipu_ledger::backup::{BackupError, BackupManifest};
-use quipu_node::backup::{RestoreError, RestoredNode, restore};
-use quipu_node::config::PUBLIC_FILE;
-use quipu_node::config::node_dir::{InitOptions, default_listen_address};
+use quipu_node::backup::{RestoreError, RestoredNode, restore_with};
+use quipu_node::config::node_dir::{InitOptions, default_config, default_listen_address};
+use quipu_node::config::{ConfigError, NewConfig, NodeSettings, PUBLIC_FILE};
 use quipu_node::passphrase::PassphraseArgs;
 use serde_json::json;
 
@@ -31,6 +31,12 @@ pub(crate) struct Restore {
     /// Address to listen on (default: the port of --address on every interface).
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
+    /// Take the settings from this node directory, backup or node.toml (default: those in the backup).
+    #[arg(long, value_name = "PATH")]
+    settings: Option<PathBuf>,
+    /// Ignore the settings in the backup, as you should if it is that of another organisation's node.
+    #[arg(long, conflicts_with = "settings")]
+    default_settings: bool,
     /// Name of the new node (default: the name of the backed-up node, which it replaces).
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -56,6 +62,10 @@ impl Restore {
                     .node
             }
         };
+        let config = self.config(listen).map_err(|error| {
+            CliError::general("config", error)
+                .hint("nothing was created; give other settings with --settings, or pass --default-settings")
+        })?;
         let options = InitOptions {
             dir: self.dir.clone(),
             name,
@@ -64,14 +74,29 @@ impl Restore {
             passphrase: self.passphrase.read(!output.is_json())?,
         };
         let progress = Progress::new(output, "bytes", 0);
-        let restored = restore(&self.backup, &self.genesis, &options, &mut |done, total| {
+        let restored = restore_with(&self.backup, &self.genesis, &options, &config, &mut |done, total| {
             progress.set(done, total);
         });
         drop(progress);
-        self.print_result(&restored.map_err(restore_error)?, output)
+        self.print_result(&restored.map_err(restore_error)?, &config.notes, output)
     }
 
-    fn print_result(&self, restored: &RestoredNode, output: Output) -> Result<(), CliError> {
+    fn config(&self, listen: SocketAddr) -> Result<NewConfig, ConfigError> {
+        let mut default = NewConfig::from(&default_config(listen));
+        let settings = match &self.settings {
+            Some(source) => Some(NodeSettings::read(source)?),
+            None if self.default_settings => return Ok(default),
+            None => NodeSettings::of_backup(&self.backup)?,
+        };
+        let Some(settings) = settings else {
+            let note = "the backup holds no settings, so the node runs Raft and has no [archive]; check its node.toml";
+            default.notes.push(note.to_owned());
+            return Ok(default);
+        };
+        settings.for_node(&self.dir, listen, None)
+    }
+
+    fn print_result(&self, restored: &RestoredNode, notes: &[String], output: Output) -> Result<(), CliError> {
         let RestoredNode { public, manifest } = restored;
         let (dir, file) = (self.dir.display(), self.dir.join(PUBLIC_FILE));
         let tip = manifest.standing.tip;
@@ -83,6 +108,7 @@ impl Restore {
             "public_file": file,
             "height": tip.height.to_string(),
             "tip": tip.hash.to_string(),
+            "notes": notes,
         });
         let text = format!(
             "node '{}' created in {dir}, with the chain up to block {}\nkey          {}\n\
@@ -96,7 +122,11 @@ impl Restore {
             public.incarnation,
             file.display(),
         );
-        output.done(&json, text, format_args!("the node in {dir} was created"))
+        output.done(&json, text, format_args!("the node in {dir} was created"))?;
+        for note in notes {
+            output.note(format_args!("note: {note}"));
+        }
+        Ok(())
     }
 }
 
