@@ -262,7 +262,11 @@ impl Command {
     pub(crate) fn run(self, global: &GlobalArgs, output: &Output) -> Result<(), CliError> {
         match self {
             Self::Network(command) => command.run(global, *output),
-            Self::Node(command) => command.run(global, *output),
+            Self::Node(command) => command.run(global, *output).map(|()| {
+                if let Some((files, replaced)) = command.new_nodes() {
+                    devnet::follow_change(files, replaced, global, *output);
+                }
+            }),
             Self::Member(command) => command.run(global, *output),
             Self::Organisation(command) => command.run(global, *output),
             Self::Namespace(command) => command.run(global, *output),

@@ -9,6 +9,7 @@ mod paths;
 mod peers;
 mod ports;
 mod process;
+mod roster;
 pub(crate) mod shards;
 mod status;
 mod up;
@@ -21,6 +22,7 @@ use paths::{Devnet, DevnetNode};
 use peers::DevnetPeer;
 use process::DaemonFiles;
 
+pub(crate) use self::roster::follow_change;
 pub(crate) use self::up::start_shard;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::upgrade::Upgrade;
@@ -125,7 +127,7 @@ impl NetworkCommand {
                 let devnet = args.dir.open_devnet(global)?;
                 let files = match devnet.peer(&args.node) {
                     Some(peer) => peer.files(),
-                    None => devnet.node(&args.node)?.files(),
+                    None => devnet.node_to_stop(&args.node)?.files(),
                 };
                 stop(&devnet, &files, args.kill)?;
                 status::show_after_stop(&devnet, output)
@@ -213,7 +215,7 @@ fn start(devnet: &Devnet, node: &DevnetNode, global: &GlobalArgs) -> Result<(), 
         devnet,
         timeout,
         (&program, std::slice::from_mut(&mut child)),
-        |overview| overview.is_responding(&node.name) && overview.has_caught_up(&node.name, &mut target_height),
+        |overview| overview.is_responding(node.slot) && overview.has_caught_up(node.slot, &mut target_height),
     )
 }
 
@@ -242,7 +244,7 @@ fn require_stopped(daemon: &DaemonFiles) -> Result<(), CliError> {
 fn down(devnet: &Devnet, output: Output) -> Result<(), CliError> {
     let _lock = devnet.lock()?;
     let mut running = Vec::new();
-    let nodes = devnet.nodes.iter().map(DevnetNode::files);
+    let nodes = devnet.nodes.iter().chain(&devnet.unlisted).map(DevnetNode::files);
     for node in nodes.chain(devnet.peers.iter().map(DevnetPeer::files)) {
         if let Some(process) = node.process()? {
             process.signal(false)?;

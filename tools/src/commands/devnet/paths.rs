@@ -1,30 +1,39 @@
 //! The directory layout of a development network.
 //!
-//! The list of nodes comes from the genesis, not from the subdirectories that exist.
+//! The list of nodes comes from the membership, not from the subdirectories that exist; see [`super::roster`].
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::Slot;
+use quipu_crypto::key_file::{self, KeyFileError};
 use quipu_genesis::Genesis;
-use quipu_node::config::CONFIG_FILE;
+use quipu_node::config::{CONFIG_FILE, ConfigFile, KEY_FILE};
 use tempfile::NamedTempFile;
 
 use super::peers::DevnetPeer;
 use super::process::{DaemonFiles, NodeProcess, SpawnedNode};
+use super::roster;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
+use crate::rpc::membership::FetchedMembership;
 use crate::session::{self, CLIENT_KEY_FILE, GENESIS_FILE, Session};
 
 /// Held while processes are started or stopped.
-const LOCK_FILE: &str = "network.lock";
+pub(super) const LOCK_FILE: &str = "network.lock";
 
 /// A development network on disk.
 pub(super) struct Devnet {
     pub(super) dir: PathBuf,
     pub(super) genesis: Genesis,
+    /// The latest membership that is recorded in the directory.
+    pub(super) current: FetchedMembership,
+    /// Its nodes that have a directory here.
     pub(super) nodes: Vec<DevnetNode>,
+    /// Nodes that have a directory here, but have been removed or not added yet.
+    pub(super) unlisted: Vec<DevnetNode>,
     pub(super) peers: Vec<DevnetPeer>,
 }
 
@@ -37,6 +46,8 @@ pub(super) struct DevnetNode {
     pub(super) address: String,
     /// The node's directory.
     pub(super) dir: PathBuf,
+    /// Whether the genesis lists the node.
+    pub(super) is_founder: bool,
 }
 
 impl Devnet {
@@ -57,20 +68,15 @@ impl Devnet {
             .canonicalize()
             .map_err(|error| CliError::file(dir, "open", &error))?;
         let genesis = session::read_genesis(&file)?;
-        let nodes = genesis.membership().nodes.iter();
-        let members = nodes
-            .map(|node| DevnetNode {
-                slot: node.slot,
-                name: node.name.clone(),
-                address: node.address.clone(),
-                dir: dir.join(&node.name),
-            })
-            .collect();
+        let current = roster::read_membership(&dir, &genesis)?;
+        let (nodes, unlisted) = roster::find_nodes(&dir, &genesis, &current);
         Ok(Self {
             peers: DevnetPeer::all_in(&dir),
             dir,
             genesis,
-            nodes: members,
+            current,
+            nodes,
+            unlisted,
         })
     }
 
@@ -87,6 +93,18 @@ impl Devnet {
                 peers.unwrap_or_default()
             ))
         })
+    }
+
+    /// Like [`Self::node`], but prefers a removed node that still runs. Its replacement may have the same name.
+    pub(super) fn node_to_stop(&self, name: &str) -> Result<&DevnetNode, CliError> {
+        let removed = self.running_unlisted().find(|node| node.name == name);
+        removed.map_or_else(|| self.node(name), Ok)
+    }
+
+    pub(super) fn running_unlisted(&self) -> impl Iterator<Item = &DevnetNode> {
+        self.unlisted
+            .iter()
+            .filter(|node| matches!(node.process(), Ok(Some(_))))
     }
 
     pub(super) fn peer(&self, name: &str) -> Option<&DevnetPeer> {
@@ -106,12 +124,17 @@ impl Devnet {
             contacts: Vec::new(),
             timeout: None,
         };
-        Session::open(
-            &global,
-            &IdentityArgs {
-                key: Some(self.dir.join(CLIENT_KEY_FILE)),
-            },
-        )
+        self.session_with(&global)
+    }
+
+    /// Like [`Self::session`], with the user's options.
+    pub(super) fn session_with(&self, global: &GlobalArgs) -> Result<Session, CliError> {
+        let key = Some(self.dir.join(CLIENT_KEY_FILE));
+        let mut session = Session::open(global, &IdentityArgs { key })?;
+        if self.current.membership.nodes != self.genesis.membership().nodes {
+            session.client = session.client_for(&self.current.membership)?;
+        }
+        Ok(session)
     }
 }
 
@@ -154,6 +177,19 @@ impl DevnetNode {
     /// The node's process, if it is running.
     pub(super) fn process(&self) -> Result<Option<NodeProcess>, CliError> {
         self.files().process()
+    }
+
+    /// Whether this is an added node that its operator runs: its key needs a passphrase, or it is listening without a
+    /// known process.
+    pub(super) fn is_run_by_hand(&self) -> bool {
+        let is_encrypted = || {
+            matches!(
+                key_file::read(&self.dir.join(KEY_FILE), None),
+                Err(KeyFileError::PassphraseNeeded { .. })
+            )
+        };
+        let is_listening = || ConfigFile::read(&self.dir).is_ok_and(|config| UdpSocket::bind(config.listen).is_err());
+        !self.is_founder && matches!(self.process(), Ok(None)) && (is_encrypted() || is_listening())
     }
 
     /// Starts the node. The process outlives this program.

@@ -169,6 +169,11 @@ impl SpawnedNode {
         String::from_utf8_lossy(&self.recent_log()).contains("is in use by another process")
     }
 
+    /// Whether the node reported that the network has removed it.
+    pub(super) fn found_itself_removed(&self) -> bool {
+        String::from_utf8_lossy(&self.recent_log()).contains("this node was removed from the network")
+    }
+
     /// The last 4 KiB of the log, without the output of earlier runs.
     fn recent_log(&self) -> Vec<u8> {
         let read = || {

@@ -28,7 +28,7 @@ use crate::output::table::table;
 use crate::rpc::connectivity::{Connectivity, NodeReport};
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::recoveries;
-use crate::session::{CLIENT_KEY_FILE, Session};
+use crate::session::Session;
 
 /// Default timeout of a status request.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,10 +71,9 @@ struct Levels {
 pub(super) fn run(global: &GlobalArgs, identity: &IdentityArgs, output: Output) -> Result<(), CliError> {
     match &global.network {
         Some(dir) if dir.is_dir() => {
-            let overview = NetworkOverview::from_devnet(&Devnet::open(dir)?)?;
-            let key = Some(dir.join(CLIENT_KEY_FILE));
-            overview
-                .query_membership(&Session::open(global, &IdentityArgs { key })?, output)?
+            let devnet = Devnet::open(dir)?;
+            NetworkOverview::from_devnet(&devnet)?
+                .query_membership(&devnet.session_with(global)?, output)?
                 .write_in_full(output)
         }
         _ => {
@@ -129,7 +128,7 @@ pub(super) fn show_after_stop(devnet: &Devnet, output: Output) -> Result<(), Cli
 }
 
 impl NetworkOverview {
-    /// Builds the status from the genesis and the pid files, without contacting any node.
+    /// Builds the status from the recorded membership and the pid files, without contacting any node.
     pub(super) fn from_devnet(devnet: &Devnet) -> Result<Self, CliError> {
         let mut nodes = Vec::new();
         for node in &devnet.nodes {
@@ -153,6 +152,23 @@ impl NetworkOverview {
         })
     }
 
+    /// Adds those of `nodes` that have no directory in the network's.
+    pub(super) fn add_remote(&mut self, nodes: &[Node]) {
+        for node in nodes {
+            if !self.nodes.iter().any(|known| known.slot == node.slot) {
+                self.nodes.push(NodeOverview::remote(node));
+            }
+        }
+    }
+
+    /// The greatest executed height, and a node that has reported it.
+    pub(super) fn most_advanced(&self) -> Option<(Height, Slot)> {
+        self.nodes
+            .iter()
+            .filter_map(|node| Some((node.status.as_ref()?.executed.height, node.slot)))
+            .max()
+    }
+
     /// Queries all nodes of the active membership, including those that joined after the genesis.
     fn query_membership(mut self, session: &Session, output: Output) -> Result<Self, CliError> {
         session.run(async {
@@ -161,11 +177,7 @@ impl NetworkOverview {
             for failure in client.resolve_names().await {
                 output.note(format_args!("warning: {failure}"));
             }
-            for node in &membership.nodes {
-                if !self.nodes.iter().any(|known| known.slot == node.slot) {
-                    self.nodes.push(NodeOverview::remote(node));
-                }
-            }
+            self.add_remote(&membership.nodes);
             let result = self.query_nodes_within(&client, session.timeout).await;
             // Forced recoveries qualify the certified heights. They are omitted if no node responds.
             if let Ok(response) = client.call(RequestBody::Block { height: None }, timeout).await
@@ -250,13 +262,13 @@ impl NetworkOverview {
         connectivity
     }
 
-    pub(super) fn is_responding(&self, name: &str) -> bool {
-        self.nodes.iter().any(|node| node.name == name && node.status.is_some())
+    pub(super) fn is_responding(&self, slot: Slot) -> bool {
+        self.nodes.iter().any(|node| node.slot == slot && node.status.is_some())
     }
 
     /// Whether the node has executed up to `target_height`, which the first call sets to the leader's commit height.
     /// Always true if there is no leader, because the node cannot catch up then.
-    pub(super) fn has_caught_up(&self, name: &str, target_height: &mut Option<Height>) -> bool {
+    pub(super) fn has_caught_up(&self, slot: Slot, target_height: &mut Option<Height>) -> bool {
         let status = |predicate: &dyn Fn(&NodeOverview) -> bool| {
             let node = self.nodes.iter().find(|node| predicate(node));
             node.and_then(|node| node.status.as_ref())
@@ -265,7 +277,7 @@ impl NetworkOverview {
             return true;
         };
         let target_height = *target_height.get_or_insert(leader.commit);
-        status(&|node| node.name == name)
+        status(&|node| node.slot == slot)
             .is_some_and(|status| status.leader.is_some() && status.executed.height >= target_height)
     }
 

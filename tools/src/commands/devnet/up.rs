@@ -17,11 +17,12 @@ use super::engine::{self, EngineArg};
 use super::paths::{Devnet, lock};
 use super::process::{self, SpawnedNode};
 use super::status::NetworkOverview;
-use super::{DevnetArgs, START_WAIT, create, down, peers, shards};
+use super::{DevnetArgs, START_WAIT, create, down, peers, roster, shards};
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
+use crate::rpc::membership::FetchedMembership;
 use crate::session::{GENESIS_FILE, block_on};
 
 /// Number of attempts to create a network, in case another program takes a port just before a node binds it.
@@ -91,7 +92,11 @@ impl Up {
             .skip(devnets.len())
             .filter(|_| result.is_ok());
         devnets.extend(added.filter_map(|dir| Devnet::open(&dir).ok()));
-        devnets.iter().try_for_each(|devnet| down(devnet, output))?;
+        // So may nodes.
+        let reopen = |devnet: Devnet| Devnet::open(&devnet.dir).unwrap_or(devnet);
+        devnets
+            .into_iter()
+            .try_for_each(|devnet| down(&reopen(devnet), output))?;
         if result.is_ok() {
             output.note("all nodes have stopped; their data is kept");
         }
@@ -145,13 +150,30 @@ impl Up {
         let program = process::find_node_program()?;
         let timeout = global.timeout.unwrap_or(START_WAIT);
         let mut attempts = 0_usize;
-        let (devnet, mut children, mut outdated) = loop {
+        let (mut children, mut outdated) = (Vec::new(), Vec::new());
+        let devnet = loop {
             attempts = attempts.saturating_add(1);
             let is_new = !dir.join(GENESIS_FILE).exists();
-            let (devnet, mut children, outdated) = self.start(dir, root, &program)?;
+            if !is_new {
+                stop_removed(&Devnet::open(dir)?, output)?;
+                children.retain_mut(|child: &mut SpawnedNode| child.exit_error().is_none());
+            }
+            let (devnet, started, reconfigured) = self.start(dir, root, &program)?;
+            children.extend(started);
+            outdated.extend(reconfigured);
             let spinner = Progress::spinner(output, "starting");
-            let failure = match wait_for(&devnet, timeout, (&program, &mut children), NetworkOverview::has_leader) {
-                Ok(()) => break (devnet, children, outdated),
+            let failure = match poll(
+                &devnet,
+                timeout,
+                (&program, &mut children),
+                !is_new,
+                NetworkOverview::has_leader,
+            ) {
+                Ok(None) => break devnet,
+                Ok(Some(changed)) => {
+                    roster::record(&devnet, &changed)?;
+                    continue;
+                }
                 Err(failure) => failure,
             };
             drop(spinner);
@@ -162,7 +184,7 @@ impl Up {
             if !(is_new && is_port_taken && attempts < CREATE_ATTEMPTS) {
                 return Err(failure);
             }
-            drop(children);
+            children.clear();
             create::remove_unstarted(&devnet.dir, self.node_count())?;
         };
         let mut complete = || {
@@ -200,10 +222,10 @@ impl Up {
             create::create(dir, root, self.node_count(), program)?
         };
         let mut devnet = Devnet::open(dir)?;
-        let existing = devnet.nodes.len();
+        let (existing, founders) = (devnet.nodes.len(), devnet.genesis.membership().nodes.len());
         if let Some(requested) = self
             .nodes
-            .filter(|requested| usize::try_from(*requested) != Ok(existing))
+            .filter(|requested| ![existing, founders].contains(&(*requested as usize)))
         {
             let text = format!("the network in {} has {existing} nodes, not {requested}", dir.display());
             return Err(CliError::usage(text).hint("omit --nodes, or choose another directory"));
@@ -215,7 +237,7 @@ impl Up {
         let configured = configured.transpose()?.unwrap_or_default();
         drop(ports);
         let (mut children, mut outdated) = (Vec::new(), Vec::new());
-        for node in &devnet.nodes {
+        for node in devnet.nodes.iter().filter(|node| !node.is_run_by_hand()) {
             if node.process()?.is_none() {
                 children.push(node.start(program)?);
             } else if configured.iter().any(|other| other.slot == node.slot) {
@@ -247,6 +269,18 @@ pub(crate) fn start_shard(
         detach: true,
     };
     up.bring_up(dir, Some(root), global, output).map(drop)
+}
+
+/// Stops the nodes that the network has removed. A replacement may need the address of one.
+fn stop_removed(devnet: &Devnet, output: Output) -> Result<(), CliError> {
+    for node in devnet.running_unlisted() {
+        output.note(format_args!("stopping the removed node in {}", node.dir.display()));
+        match super::stop(devnet, &node.files(), false) {
+            Err(failure) if failure.code == "not_running" => {}
+            stopped => stopped?,
+        }
+    }
+    Ok(())
 }
 
 /// Starts the archive peers that are not running, and waits for their ring.
@@ -288,7 +322,7 @@ fn restart(
     for node in &devnet.nodes {
         let changes = outdated.iter().filter(|(slot, _)| *slot == node.slot);
         let changes = Vec::from_iter(changes.map(|(_, change)| change.as_str()));
-        if changes.is_empty() {
+        if changes.is_empty() || node.is_run_by_hand() {
             continue;
         }
         output.note(format_args!("restarting {} with {}", node.name, changes.join(" and ")));
@@ -303,15 +337,29 @@ fn restart(
 pub(super) fn wait_for(
     devnet: &Devnet,
     timeout: Duration,
-    (program, children): (&Path, &mut [SpawnedNode]),
-    mut condition: impl FnMut(&NetworkOverview) -> bool,
+    spawned: (&Path, &mut [SpawnedNode]),
+    condition: impl FnMut(&NetworkOverview) -> bool,
 ) -> Result<(), CliError> {
+    poll(devnet, timeout, spawned, false, condition).map(drop)
+}
+
+/// Like [`wait_for`]. With `follows_changes`, it returns a membership as soon as a node reports one with other nodes.
+fn poll(
+    devnet: &Devnet,
+    timeout: Duration,
+    (program, children): (&Path, &mut [SpawnedNode]),
+    follows_changes: bool,
+    mut condition: impl FnMut(&NetworkOverview) -> bool,
+) -> Result<Option<FetchedMembership>, CliError> {
     let session = devnet.session()?;
     let started = Instant::now();
     session.run(async {
         loop {
             for child in children.iter_mut() {
                 let Some(error) = child.exit_error() else { continue };
+                if follows_changes && child.found_itself_removed() {
+                    continue;
+                }
                 if started.elapsed() > RESTART_WINDOW || !child.found_directory_in_use() {
                     return Err(error);
                 }
@@ -325,9 +373,15 @@ pub(super) fn wait_for(
                 *child = node.start(program)?;
             }
             let mut overview = NetworkOverview::from_devnet(devnet)?;
+            overview.add_remote(&devnet.current.membership.nodes);
             overview.query_nodes(&session.client).await?;
+            if let Some(source) = overview.most_advanced().filter(|_| follows_changes)
+                && let Some(changed) = roster::fetch_changed(devnet, &session.client, source).await
+            {
+                return Ok(Some(changed));
+            }
             if condition(&overview) {
-                return Ok(());
+                return Ok(None);
             }
             if started.elapsed() > timeout {
                 let text = format!("the network in {} is not ready after {timeout:?}", devnet.dir.display());

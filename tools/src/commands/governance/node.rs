@@ -101,6 +101,16 @@ pub(crate) struct Transfer {
 }
 
 impl NodeCommand {
+    /// If the command adds or removes nodes: the public files of the new ones, and the name of the one they replace.
+    pub(crate) fn new_nodes(&self) -> Option<(&[PathBuf], Option<&str>)> {
+        match self {
+            Self::Add(add) => Some((&add.files, None)),
+            Self::Replace(args) => Some((std::slice::from_ref(&args.file), Some(&args.name))),
+            Self::Remove(_) => Some((&[], None)),
+            Self::List(_) | Self::Promote(_) | Self::Rotate(_) | Self::TransferLeader(_) => None,
+        }
+    }
+
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::List(list) => list.run(global, output),

@@ -1,0 +1,213 @@
+//! The nodes of a development network after its membership has changed.
+//!
+//! The network's directory keeps the latest membership block that a command has seen, so that `network up` knows which
+//! nodes to start before any of them runs. A node's directory is the subdirectory with its incarnation. A node that was
+//! created elsewhere gets a symbolic link.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use quipu_client::Client;
+use quipu_client::protocol::RequestBody;
+use quipu_crypto::id::{Height, Incarnation, Slot};
+use quipu_genesis::{Genesis, NodeFile};
+use quipu_ledger::atomic_file::{self, WriteOptions};
+use quipu_ledger::block::Block;
+use quipu_ledger::limits::MAX_BLOCK_BYTES;
+use quipu_node::config::{self, CONFIG_FILE, ExtraSections, NodeSettings, PUBLIC_FILE, node_dir};
+
+use super::paths::{Devnet, DevnetNode, LOCK_FILE};
+use crate::args::GlobalArgs;
+use crate::error::CliError;
+use crate::output::Output;
+use crate::rpc::block::decode_block_response;
+use crate::rpc::membership::FetchedMembership;
+use crate::session::{GENESIS_FILE, READ_TIMEOUT};
+
+const MEMBERSHIP_FILE: &str = "membership.block";
+/// Timeout of a request to a node that has just responded.
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The recorded membership of the network in `dir`, or else that of the genesis.
+pub(super) fn read_membership(dir: &Path, genesis: &Genesis) -> Result<FetchedMembership, CliError> {
+    let (path, mut bytes) = (dir.join(MEMBERSHIP_FILE), Vec::new());
+    match File::open(&path).and_then(|file| file.take(MAX_BLOCK_BYTES as u64).read_to_end(&mut bytes)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(CliError::file(&path, "read", &error)),
+        _ => {}
+    }
+    // `network up` asks the nodes again if the file is damaged, or is that of a network which was here before.
+    let recorded = Block::decode(&bytes).ok();
+    let recorded =
+        recorded.filter(|block| block.header().network == genesis.network_id() && block.membership().is_some());
+    FetchedMembership::from_block(recorded.unwrap_or_else(|| genesis.block()))
+}
+
+/// The nodes of `current` that have a directory in `dir`, and the other nodes that have one.
+pub(super) fn find_nodes(
+    dir: &Path,
+    genesis: &Genesis,
+    current: &FetchedMembership,
+) -> (Vec<DevnetNode>, Vec<DevnetNode>) {
+    let (mut found, mut nodes) = (node_dirs(dir), Vec::<DevnetNode>::new());
+    let founder = |incarnation: Incarnation| {
+        genesis
+            .membership()
+            .nodes
+            .iter()
+            .find(|it| it.incarnation == incarnation)
+    };
+    for node in current.membership.nodes.iter().chain(&current.membership.outgoing) {
+        let is_founder = founder(node.incarnation).is_some();
+        let own = found
+            .iter()
+            .find(|(_, file)| file.incarnation == node.incarnation)
+            .map(|(dir, _)| dir.clone());
+        let own = if is_founder { Some(dir.join(&node.name)) } else { own };
+        if let Some(own) = own.filter(|_| nodes.iter().all(|known| known.slot != node.slot)) {
+            // A copy of the directory has the same pid file, and must not be taken for a node to stop.
+            found.retain(|(dir, file)| *dir != own && file.incarnation != node.incarnation);
+            nodes.push(DevnetNode {
+                slot: node.slot,
+                name: node.name.clone(),
+                address: node.address.clone(),
+                dir: own,
+                is_founder,
+            });
+        }
+    }
+    let other = |(dir, file): (PathBuf, NodeFile)| DevnetNode {
+        slot: founder(file.incarnation).map_or(Slot(0), |node| node.slot),
+        is_founder: founder(file.incarnation).is_some(),
+        name: file.name,
+        address: file.address,
+        dir,
+    };
+    (nodes, found.into_iter().map(other).collect())
+}
+
+/// The subdirectories of `dir` that belong to a node, in order, with their public files.
+fn node_dirs(dir: &Path) -> Vec<(PathBuf, NodeFile)> {
+    let mut dirs = Vec::from_iter(
+        fs::read_dir(dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path()),
+    );
+    dirs.retain(|dir| dir.join(CONFIG_FILE).is_file());
+    dirs.sort();
+    let with_file = |dir: PathBuf| Some((dir.canonicalize().ok()?, NodeFile::read(&dir.join(PUBLIC_FILE)).ok()?));
+    dirs.into_iter().filter_map(with_file).collect()
+}
+
+/// The membership that the node in `slot` had after the block at `executed`, if it is later than the network's and has
+/// other nodes. This needs no leader.
+pub(super) async fn fetch_changed(
+    devnet: &Devnet,
+    client: &Client,
+    (executed, slot): (Height, Slot),
+) -> Option<FetchedMembership> {
+    let block = async |height| {
+        let response = client
+            .call_node(slot, RequestBody::Block { height: Some(height) }, BLOCK_TIMEOUT)
+            .await
+            .ok()?;
+        Some(decode_block_response(response).ok()?.0?.block)
+    };
+    let height = block(executed).await?.header().membership;
+    if height <= devnet.current.block.header().height {
+        return None;
+    }
+    let later = FetchedMembership::from_block(block(height).await?).ok()?;
+    let (old, new) = (&devnet.current.membership, &later.membership);
+    (old.nodes != new.nodes || old.outgoing != new.outgoing).then_some(later)
+}
+
+pub(super) fn record(devnet: &Devnet, membership: &FetchedMembership) -> Result<(), CliError> {
+    let (_lock, path) = (devnet.lock()?, devnet.dir.join(MEMBERSHIP_FILE));
+    atomic_file::write(&path, &membership.block.encode(), WriteOptions::default())
+        .map_err(|error| CliError::file(&path, "write", &error))
+}
+
+/// Updates a development network's directory after a `node` command. `files` are the public files of the new nodes, and
+/// `replaced` names the node whose place they take. The change itself has succeeded, so a failure is only a warning.
+pub(crate) fn follow_change(files: &[PathBuf], replaced: Option<&str>, global: &GlobalArgs, output: Output) {
+    let Some(dir) = global.network.as_ref().filter(|dir| dir.join(LOCK_FILE).is_file()) else {
+        return;
+    };
+    let follow = || {
+        let devnet = Devnet::open(dir)?;
+        let replaced = devnet.nodes.iter().find(|node| Some(node.name.as_str()) == replaced);
+        files
+            .iter()
+            .try_for_each(|file| adopt(&devnet, file, replaced, output))?;
+        let session = devnet.session()?;
+        record(
+            &devnet,
+            &session.run(FetchedMembership::read(&session.client, READ_TIMEOUT))?,
+        )
+    };
+    if let Err(CliError { message, .. }) = follow() {
+        output.note(format_args!(
+            "warning: the change is not recorded in {}: {message}",
+            dir.display()
+        ));
+    }
+}
+
+/// Makes the node with this public file a part of the network's directory, if the file is in that node's directory.
+fn adopt(devnet: &Devnet, file: &Path, replaced: Option<&DevnetNode>, output: Output) -> Result<(), CliError> {
+    let file = file.canonicalize().unwrap_or_default();
+    let Some((dir, (config, extra))) = file.parent().and_then(|dir| Some((dir, config::read_all(dir).ok()?))) else {
+        return Ok(());
+    };
+    let public = NodeFile::read(&file)?;
+    if NodeFile::read(&dir.join(PUBLIC_FILE))
+        .ok()
+        .is_none_or(|own| own.incarnation != public.incarnation)
+    {
+        return Ok(());
+    }
+    if node_dirs(&devnet.dir).iter().all(|(known, _)| known != dir) {
+        let link = devnet.dir.join(format!("node-{}", public.incarnation));
+        std::os::unix::fs::symlink(dir, &link).map_err(|error| CliError::file(&link, "create", &error))?;
+    }
+    let genesis = dir.join(GENESIS_FILE);
+    if !genesis.exists() {
+        fs::copy(devnet.dir.join(GENESIS_FILE), &genesis).map_err(|error| CliError::file(&genesis, "write", &error))?;
+    }
+    let (listen, operations) = (config.listen, config.operations.listen);
+    let Some(old) = replaced.filter(|_| is_default((config, extra))) else {
+        return Ok(());
+    };
+    // If the old directory is lost, another node shows how this network is configured.
+    let mut sources = [old].into_iter().chain(&devnet.nodes).filter(|node| node.dir != dir);
+    let Some((source, false)) = sources.find_map(|node| Some((node, is_default(config::read_all(&node.dir).ok()?))))
+    else {
+        return Ok(());
+    };
+    let new = NodeSettings::read(&source.dir).and_then(|settings| settings.for_node(dir, listen, operations));
+    let new = new.map_err(|error| CliError::general("config", error))?;
+    DevnetNode {
+        dir: dir.to_owned(),
+        ..old.clone()
+    }
+    .replace_config(&new.text)?;
+    output.note(format_args!(
+        "note: from its next start, the new node has the settings of {}",
+        source.dir.display()
+    ));
+    for note in new.notes {
+        output.note(format_args!("note: {note}"));
+    }
+    Ok(())
+}
+
+/// Whether a configuration is as `quipu-node init` writes it.
+fn is_default((config, extra): (config::ConfigFile, ExtraSections)) -> bool {
+    let mut default = node_dir::default_config(config.listen);
+    default.operations.listen = config.operations.listen;
+    config == default && extra == ExtraSections::default()
+}
