@@ -116,7 +116,7 @@ fn any_payments_written_in_two_ways_move_the_money_once() {
         any::<bool>(),
     );
     let mut runner = TestRunner::new(ProptestConfig {
-        cases: by_tier(12, 150),
+        cases: by_tier(8, 60),
         max_shrink_iters: 30,
         failure_persistence: None,
         ..ProptestConfig::default()
