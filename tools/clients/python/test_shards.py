@@ -205,6 +205,12 @@ class Sharded(unittest.TestCase):
         self.assertRaisesRegex(NoRoute, "not ready", router.put, key, "early")
         self.assertIsNone(honest.get(key))
 
+    def test_new_instance_can_be_shared_by_threads(self) -> None:
+        router, keys = Shards(client()), [f"py/threads/{number}" for number in range(8)]
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(router.put, keys, keys))
+        self.assertEqual(values(router, keys), keys)
+
     def test_plain_client_does_not_scan_one_shard_in_silence(self) -> None:
         with self.assertLogs("quipu") as logs:
             list(client().scan())

@@ -314,7 +314,17 @@ impl Shards {
         }
         for (signed, _) in source.open_intents().await? {
             if holders.contains(&signed.intent.id().0.as_bytes().as_slice()) {
-                self.ledgers.relay(&signed).run(Phase::Finished, source.timeout).await?;
+                let finished = self.ledgers.relay(&signed).run(Phase::Finished, source.timeout).await;
+                // Another of the intent's ledgers may be down. Only the locks on the source hold up the move.
+                if finished.is_err()
+                    && source
+                        .open_intents()
+                        .await?
+                        .iter()
+                        .any(|(open, _)| open.intent == signed.intent)
+                {
+                    return finished;
+                }
             }
         }
         Ok(())

@@ -19,7 +19,7 @@ use quipu_ledger::transfer::ExportSource;
 use serde_json::json;
 use sink::ExportSink;
 
-use super::sharded_source::{each_node_hint, is_shard_request, require_one_ledger, shard_dirs, shard_line};
+use super::sharded_source::{each_node_hint, is_shard_request, require_one_ledger, shard_line};
 use super::source::{SourceArgs, SourceBlock, check_network, open_error, read_error};
 use crate::args::GlobalArgs;
 use crate::args::archive::is_archive;
@@ -27,6 +27,7 @@ use crate::error::CliError;
 use crate::output::progress::Progress;
 use crate::output::{self, Output};
 use crate::rpc::block::BlockWithOutcomes;
+use crate::session::ledgers::shard_dirs;
 use crate::session::read_genesis;
 
 /// Export a whole chain to one file, or as Parquet tables.

@@ -8,6 +8,7 @@ use quipu_ledger::transaction::SignedTransaction;
 
 use crate::error::CliError;
 use crate::session::GENESIS_FILE;
+use crate::session::ledgers::shard_dirs;
 
 /// The line for a report on a shard's chain.
 const SHARD_LINE: &str =
@@ -16,12 +17,6 @@ const SHARD_LINE: &str =
 /// That line, with a line feed before it, or nothing.
 pub(super) const fn shard_line(is_shard: bool) -> &'static str {
     if is_shard { SHARD_LINE } else { "" }
-}
-
-/// The directories of the shards in `root`. Empty unless it is a sharded development network.
-pub(super) fn shard_dirs(root: &Path) -> Vec<PathBuf> {
-    let dirs = (1_usize..).map(|number| root.join(format!("shard{number}")));
-    dirs.take_while(|dir| dir.join(GENESIS_FILE).is_file()).collect()
 }
 
 /// Fails if `source` is a sharded development network. `hint` gets the directories of its shards.

@@ -152,14 +152,9 @@ impl Doctor {
         let config = prepared.as_ref().ok().map(|prepared| &prepared.config);
         diagnoses.extend(host::run_checks(config, &self.dir.join(start::LOCK_FILE)));
         if let Ok(prepared) = &prepared {
-            diagnoses.extend(archive::run_check(prepared, self.passphrase.as_deref(), running));
+            diagnoses.extend(archive::run_check(prepared, passphrase, running));
             diagnoses.extend(disk::run_checks(prepared, running));
-            diagnoses.extend(peers::run_checks(
-                prepared,
-                passphrase,
-                running,
-                &self.identity,
-            )?);
+            diagnoses.extend(peers::run_checks(prepared, passphrase, running, &self.identity)?);
         }
         Ok(diagnoses)
     }

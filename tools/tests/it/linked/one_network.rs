@@ -355,6 +355,9 @@ fn a_restored_shard_gets_no_request_for_the_buckets_that_it_has_handed_over() {
     let put = format!("tx put {key} second --if-absent");
     assert_eq!(net.run(&put).expect(6).error().0, "requirement_failed");
     assert_eq!(net.ok("scan")["entries"][0]["value"], "first");
+    fs::write(net.path("row.csv"), format!("id\n{key}\n")).unwrap();
+    net.ok("tx import row.csv --key id --value id");
+    assert_eq!(net.ok(&format!("get {key} --network south"))["value"], key);
     assert_has(&net.run("doctor .").expect(1).out, "served by both shard1 and south");
     stop(&net, "south");
     net.run(&format!("{put} {SHORT}")).expect(5);

@@ -165,6 +165,7 @@ impl ShardRouter {
         operations: &[Operation],
         timeout: Duration,
     ) -> Result<Finished, CliError> {
+        self.shards.refresh().await;
         let mut backoff = Backoff::new(timeout);
         let mut saved = match self.saved(record) {
             Some(Saved::Attempted(attempt)) => Some(attempt),
@@ -238,6 +239,7 @@ impl ShardRouter {
         let session = Session::of_ledger(&ledger, &self.global);
         let start_height = current_executed_height(&session, self.global.timeout).await;
         let start_height = start_height.map_err(|failure| on_shard(&ledger, failure))?;
+        let ledger = self.shards.ledger(network).await?;
         let mut signer = TransactionSigner::new(&session, self.lifetime);
         signer.follow_time_and_lifetime(&session, self.output).await;
         Ok(Arc::new(Target {
