@@ -120,7 +120,7 @@ class Routes:
                 if refused.code in ("not_sharded", "no_route"):
                     raise NoRoute("the namespace is not sharded on this network; use the Client itself") from refused
                 raise
-            self._add(self.first(), None, self._client)
+            self._add(self.first(), None, self._client, False, None)
             return self._survey_from(ring)
         return self._table
 
@@ -232,7 +232,7 @@ class Routes:
         return client
 
     def _add(
-        self, network: str, name: str | None, client: quipu.Client, needs_genesis: bool = False, wait: float | None = None
+        self, network: str, name: str | None, client: quipu.Client, needs_genesis: bool, wait: float | None
     ) -> None:
         # Another ledger would report the shard's keys as absent.
         hasty = client if name is None else impatient(client, wait)
