@@ -6,7 +6,7 @@
 //!
 //! - On a ledger that has never been linked, a reader cannot record an intent that no writer has signed.
 //! - Every transaction of a reader is charged to an allowance, which refills slowly. The charge is refunded if the
-//!   transaction turns out to be an applied step that served a writer.
+//!   transaction turns out to be an applied governance request, or an applied step that served a writer.
 //!
 //! This is each node's policy towards its own clients, and not a rule of execution.
 
@@ -18,16 +18,22 @@ use quipu_crypto::id::{TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::intent::StatusRecord;
 use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::Operation;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::step::Step;
 use quipu_ledger::store::{ReadView, Store, StoreError};
-use quipu_ledger::system::system_namespace;
+use quipu_ledger::system::{SYSTEM_NAMESPACE, system_namespace};
 use quipu_ledger::transaction::SignedTransaction;
 
 use crate::limits::{MAX_RETRY_AFTER_MS, READER_BURST_UNITS, READER_UNIT_BYTES, READER_UNIT_INTERVAL};
 
-/// The least time between two lookups of one reader's refundable transactions.
+/// The least time between two lookups of one reader's refundable transactions, while it has some allowance left.
 const REFUND_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a reader is told to wait if a refund may be about to restore its allowance.
+const REFUND_RETRY_AFTER_MS: u64 = 50;
+/// A refusal refunds this multiple of its charge. A relayer learns the reason for it from a step that fails, and that
+/// step holds the intent's operations twice, and its locks.
+const REFUSAL_REFUND_FACTOR: u32 = 4;
 
 /// The allowance of each reader that has sent a transaction.
 #[derive(Debug, Default)]
@@ -38,14 +44,14 @@ struct Allowance {
     /// The time that the allowance needs to refill, as of `updated_at`.
     debt: Duration,
     updated_at: Instant,
-    /// Steps that have not been executed yet, each with its expiry and its charge.
+    /// Transactions that have not been executed yet, each with its expiry and its refund.
     refundable: Vec<(TransactionId, TimeMs, Duration)>,
     has_warned: bool,
 }
 
 impl ReaderLimits {
-    /// Charges a transaction if its sender is a reader, or says why it is rejected. The caller has verified its
-    /// signature, so that a stranger cannot use up a reader's allowance.
+    /// Charges a transaction if its sender is a reader, or says why it is rejected. The caller has checked its
+    /// permissions, and also its signature, so that a stranger cannot use up a reader's allowance.
     pub(super) fn check(
         &mut self,
         transaction: &SignedTransaction,
@@ -54,20 +60,19 @@ impl ReaderLimits {
         executed_time: TimeMs,
     ) -> Result<Option<Rejection>, StoreError> {
         let body = transaction.body();
-        let Some(member) = membership.member(&body.sender) else {
-            return Ok(Some(Rejection::UnknownMember));
-        };
-        // The first test is only a shortcut for the second.
-        if body
-            .operations
-            .iter()
-            .any(|it| membership.may_write(member, it.namespace()))
+        let is_system = |operation: &Operation| operation.namespace().as_str() == SYSTEM_NAMESPACE;
+        // Steps and requests begin in the system namespace. For any other write, the caller has found a grant.
+        let begins_in_system = body.operations.first().is_some_and(is_system);
+        if !begins_in_system && body.operations.iter().any(|it| it.writes() && !is_system(it))
             || is_writer(&body.sender, membership)
         {
             return Ok(None);
         }
         let (view, step) = (store.view()?, Step::of(&body.operations));
-        let serves_writer = step.map(|step| serves_writer(&step, membership, &view)).transpose()?;
+        let serves_writer = step
+            .as_ref()
+            .map(|step| serves_writer(step, membership, &view))
+            .transpose()?;
         // With links, such a step may be needed to release locks on another ledger.
         if serves_writer == Some(false) && !view.may_have_locks() {
             return Ok(Some(Rejection::NotPermitted {
@@ -81,11 +86,20 @@ impl ReaderLimits {
             refundable: Vec::new(),
             has_warned: false,
         });
+        // A transaction that is sent again enters the chain only once.
+        if allowance.refundable.iter().any(|(id, ..)| *id == transaction.id()) {
+            return Ok(None);
+        }
         allowance.update(&view, executed_time);
-        if allowance.debt >= READER_UNIT_INTERVAL.saturating_mul(READER_BURST_UNITS) {
+        if allowance.is_used_up() {
+            if !allowance.refundable.is_empty() {
+                return Ok(Some(Rejection::Busy {
+                    retry_after_ms: REFUND_RETRY_AFTER_MS,
+                }));
+            }
             if !std::mem::replace(&mut allowance.has_warned, true) {
                 tracing::warn!(
-                    member = member.name,
+                    member = membership.member(&body.sender).map(|member| member.name.as_str()),
                     "a member without grants has used up its allowance of transactions"
                 );
             }
@@ -96,27 +110,36 @@ impl ReaderLimits {
         let units = transaction.bytes().len().div_ceil(READER_UNIT_BYTES);
         let charge = READER_UNIT_INTERVAL.saturating_mul(units.try_into().unwrap_or(u32::MAX));
         allowance.debt = allowance.debt.saturating_add(charge);
-        if serves_writer == Some(true) {
-            allowance.refundable.push((transaction.id(), body.expires_at, charge));
+        let is_request = begins_in_system && matches!(body.operations.first(), Some(Operation::Put { .. }));
+        if serves_writer.unwrap_or(is_request) {
+            let refund = match step {
+                Some(Step::Refuse(..)) => charge.saturating_mul(REFUSAL_REFUND_FACTOR),
+                _ => charge,
+            };
+            allowance.refundable.push((transaction.id(), body.expires_at, refund));
         }
         Ok(None)
     }
 }
 
 impl Allowance {
-    /// Credits the time that has passed, and the steps that have been applied.
+    fn is_used_up(&self) -> bool {
+        self.debt >= READER_UNIT_INTERVAL.saturating_mul(READER_BURST_UNITS)
+    }
+
+    /// Credits the time that has passed, and the transactions that have been applied.
     fn update(&mut self, view: &ReadView<'_>, executed_time: TimeMs) {
         let mut credit = self.updated_at.elapsed();
-        if credit < REFUND_INTERVAL {
+        if credit < REFUND_INTERVAL && !self.is_used_up() {
             return;
         }
         self.updated_at = Instant::now();
-        self.refundable.retain(|(id, expires_at, charge)| {
+        self.refundable.retain(|(id, expires_at, refund)| {
             let Ok(Some(executed)) = view.transaction(*id) else {
                 return executed_time < *expires_at;
             };
             if executed.result.outcome == Outcome::Applied {
-                credit = credit.saturating_add(*charge);
+                credit = credit.saturating_add(*refund);
             }
             false
         });

@@ -14,7 +14,6 @@ use quipu_ledger::result::Outcome;
 use quipu_ledger::step::Step;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 use quipu_node::clock;
-use quipu_testkit::wait_for;
 
 use crate::run::network::Network;
 
@@ -90,13 +89,14 @@ fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
         abort(intent(&writer, 0)),
     ];
     assert_eq!(invented.map(relay), ["not_permitted"; 3]);
-    let expired = intent(&writer, 0);
-    assert_eq!([refuse(expired.clone()), abort(expired)].map(relay), ["applied"; 2]);
+    // Without refunds, each of these loops would use up the allowance.
     for _ in 0..20 {
-        wait_for("applied steps have been refunded", || {
-            let answer = relay(Step::Execute(intent(&writer, 600_000)));
-            (answer == "applied").then_some(()).ok_or(answer)
-        });
+        let expired = intent(&writer, 0);
+        let steps = [Step::Execute(expired.clone()), refuse(expired.clone()), abort(expired)];
+        assert_eq!(steps.map(relay), ["failed", "applied", "applied"]);
+    }
+    for _ in 0..20 {
+        assert_eq!(relay(Step::Execute(intent(&writer, 600_000))), "applied");
     }
 
     let (started, unsigned) = (Instant::now(), SignedIntent::new(intent(&writer, 600_000).intent));
@@ -104,4 +104,20 @@ fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
     let recorded = answers.filter(|answer| *answer != "busy").count() as u64;
     assert!(recorded <= 33 + started.elapsed().as_secs() / 80, "{recorded}");
     assert_eq!(send(&writer, conditions.clone()), "applied");
+}
+
+#[test]
+#[ignore = "full tier: moves all buckets of a shard"]
+fn a_reader_moves_more_than_its_allowance_between_shards() {
+    let network = Network::none();
+    network.ok("network up --shards 2 --nodes 1 --detach");
+    network.ok("key generate reader.key");
+    for shard in ["shard1", "shard2"] {
+        network.ok(&format!("member add reader reader.key --network {shard}"));
+    }
+    let row = |number| format!("key{number},{}\n", "x".repeat(100_000));
+    let rows = String::from_iter((0..100).map(row));
+    std::fs::write(network.path("large.csv"), format!("id,text\n{rows}")).unwrap();
+    network.ok("tx import large.csv --key id");
+    network.ok("shard remove shard2 --key reader.key --ledger-key shard1=reader.key --ledger-key shard2=reader.key");
 }
