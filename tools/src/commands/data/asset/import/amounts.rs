@@ -133,7 +133,9 @@ fn without_currency<'t>(text: &'t str, asset: &str) -> &'t str {
     let signs = SIGNS.iter().filter(|(_, assets)| assets.contains(&asset));
     let name = Some(asset).filter(|name| name.len() >= 3 && name.chars().all(char::is_alphabetic));
     let mut currencies = signs.map(|(sign, _)| *sign).chain(name);
-    let number = currencies.find_map(|currency| text.strip_prefix(currency).or_else(|| text.strip_suffix(currency)));
+    // In `INR.500`, the point may end an abbreviation.
+    let after = |currency: &str| text.strip_prefix(currency).filter(|rest| !rest.starts_with(['.', ',']));
+    let number = currencies.find_map(|currency| after(currency).or_else(|| text.strip_suffix(currency)));
     number.unwrap_or(text).trim_matches(is_padding)
 }
 
@@ -174,7 +176,7 @@ mod tests {
                 Err(SpellingError::Grouping),
             ),
             ("1.23457E+11", Err(SpellingError::Rounded)),
-            ("$5|5 USD|(5)|-5|5-|5%|0,001|€|.", Ok(None)),
+            ("$5|5 USD|(5)|-5|5-|5%|0,001|€|.|EUR.500", Ok(None)),
         ] {
             texts
                 .split('|')
