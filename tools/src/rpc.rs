@@ -10,6 +10,7 @@ pub(crate) mod locks;
 pub(crate) mod membership;
 pub(crate) mod origin;
 pub(crate) mod queried_node;
+pub(crate) mod recorded_nodes;
 pub(crate) mod recoveries;
 pub(crate) mod refusal;
 pub(crate) mod shard_set;

@@ -100,4 +100,7 @@ fn network_up_finds_changes_that_were_made_elsewhere_and_leaves_nodes_that_are_r
     network.down();
     fs::remove_dir_all(network.path("node2")).unwrap();
     assert_eq!(up(&network), ["spare 4 paxos"]);
+    network.down();
+    let height = |source| network.ok(&format!("archive create {source} --to archive"))["source_height"].clone();
+    assert_eq!(height("."), height("spare"));
 }

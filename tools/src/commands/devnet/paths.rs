@@ -19,6 +19,7 @@ use super::roster;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::rpc::membership::FetchedMembership;
+use crate::rpc::recorded_nodes::read_membership;
 use crate::session::{self, CLIENT_KEY_FILE, GENESIS_FILE, Session};
 
 /// Held while processes are started or stopped.
@@ -68,7 +69,7 @@ impl Devnet {
             .canonicalize()
             .map_err(|error| CliError::file(dir, "open", &error))?;
         let genesis = session::read_genesis(&file)?;
-        let current = roster::read_membership(&dir, &genesis)?;
+        let current = read_membership(&dir, &genesis)?;
         let (nodes, unlisted) = roster::find_nodes(&dir, &genesis, &current);
         Ok(Self {
             peers: DevnetPeer::all_in(&dir),

@@ -4,8 +4,7 @@
 //! nodes to start before any of them runs. A node's directory is the subdirectory with its incarnation. A node that was
 //! created elsewhere gets a symbolic link.
 
-use std::fs::{self, File};
-use std::io::{self, Read as _};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,9 +13,7 @@ use quipu_client::protocol::RequestBody;
 use quipu_crypto::id::{Height, Incarnation, Slot};
 use quipu_genesis::{Genesis, NodeFile};
 use quipu_ledger::atomic_file::{self, WriteOptions};
-use quipu_ledger::block::Block;
-use quipu_ledger::limits::MAX_BLOCK_BYTES;
-use quipu_node::config::{self, CONFIG_FILE, ExtraSections, NodeSettings, PUBLIC_FILE, node_dir};
+use quipu_node::config::{self, ExtraSections, NodeSettings, PUBLIC_FILE, node_dir};
 
 use super::paths::{Devnet, DevnetNode, LOCK_FILE};
 use crate::args::GlobalArgs;
@@ -24,25 +21,11 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::rpc::block::decode_block_response;
 use crate::rpc::membership::FetchedMembership;
+use crate::rpc::recorded_nodes::{MEMBERSHIP_FILE, node_dirs};
 use crate::session::{GENESIS_FILE, READ_TIMEOUT};
 
-const MEMBERSHIP_FILE: &str = "membership.block";
 /// Timeout of a request to a node that has just responded.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The recorded membership of the network in `dir`, or else that of the genesis.
-pub(super) fn read_membership(dir: &Path, genesis: &Genesis) -> Result<FetchedMembership, CliError> {
-    let (path, mut bytes) = (dir.join(MEMBERSHIP_FILE), Vec::new());
-    match File::open(&path).and_then(|file| file.take(MAX_BLOCK_BYTES as u64).read_to_end(&mut bytes)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(CliError::file(&path, "read", &error)),
-        _ => {}
-    }
-    // `network up` asks the nodes again if the file is damaged, or is that of a network which was here before.
-    let recorded = Block::decode(&bytes).ok();
-    let recorded =
-        recorded.filter(|block| block.header().network == genesis.network_id() && block.membership().is_some());
-    FetchedMembership::from_block(recorded.unwrap_or_else(|| genesis.block()))
-}
 
 /// The nodes of `current` that have a directory in `dir`, and the other nodes that have one.
 pub(super) fn find_nodes(
@@ -85,21 +68,6 @@ pub(super) fn find_nodes(
         dir,
     };
     (nodes, found.into_iter().map(other).collect())
-}
-
-/// The subdirectories of `dir` that belong to a node, in order, with their public files.
-fn node_dirs(dir: &Path) -> Vec<(PathBuf, NodeFile)> {
-    let mut dirs = Vec::from_iter(
-        fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path()),
-    );
-    dirs.retain(|dir| dir.join(CONFIG_FILE).is_file());
-    dirs.sort();
-    let with_file = |dir: PathBuf| Some((dir.canonicalize().ok()?, NodeFile::read(&dir.join(PUBLIC_FILE)).ok()?));
-    dirs.into_iter().filter_map(with_file).collect()
 }
 
 /// The membership that the node in `slot` had after the block at `executed`, if it is later than the network's and has

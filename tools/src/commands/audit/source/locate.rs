@@ -18,6 +18,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::read_contact;
 use crate::rpc::queried_node::{QueriedNode, RemoteAccess};
+use crate::rpc::recorded_nodes::current_node_dirs;
 use crate::session::{CLIENT_KEY_FILE, GENESIS_FILE, genesis_of, missing_key_error, read_genesis};
 
 /// Opens `text` as an archive, a directory, a file, `KEY@HOST:PORT` or a node's name, in that order. `genesis` is that
@@ -66,9 +67,8 @@ impl Locator<'_> {
     /// Opens the first running node of the network in `dir`, or else the stopped one with the longest chain. Returns
     /// `None` if there is no such network.
     fn development_network(&self, dir: &Path) -> Option<Result<ChainSource, CliError>> {
-        let genesis = read_genesis(&dir.join(GENESIS_FILE)).ok()?;
         let mut best: Option<Result<ChainSource, CliError>> = None;
-        for node in genesis.membership().nodes.iter().map(|node| dir.join(&node.name)) {
+        for node in current_node_dirs(dir).ok()? {
             let opened = match ExportSource::open_executed(&node) {
                 Ok(store) => Ok(ChainSource::of_store(&node, store)),
                 Err(ExportSourceError::Place(VerifyError::InUse { .. })) => return self.running_node(&node),
