@@ -67,10 +67,12 @@ pub(crate) async fn submit_until_final_with(
                 return Err(wrong_id_error(transaction));
             }
             Ok(ResponseBody::Executed(status)) => return Ok(FinalStatus::Executed(status)),
-            // The client has retried until the deadline, and no node has accepted the transaction.
-            Ok(ResponseBody::Unavailable(cause)) if is_new && !may_be_accepted => return Err(cause.into()),
+            // The client has retried until the deadline, and every node that got the transaction has refused it.
+            Ok(ResponseBody::Unavailable(cause)) if is_new && !may_be_accepted => {
+                return Err(refused_error(transaction, cause));
+            }
             Ok(ResponseBody::Rejected(Rejection::Busy { .. })) if is_new && !may_be_accepted => {
-                return Err(Unavailable::Busy.into());
+                return Err(refused_error(transaction, Unavailable::Busy));
             }
             Ok(ResponseBody::Rejected(Rejection::Busy { .. })) => tokio::time::sleep(RETRY_DELAY).await,
             Ok(ResponseBody::Pending | ResponseBody::Unavailable(_)) => {
@@ -170,6 +172,14 @@ fn wrong_id_error(transaction: &SignedTransaction) -> CliError {
         ),
         ..unresolved_error(transaction)
     }
+}
+
+/// The hint names the transaction, because a dishonest node can pass on one that it claims to have refused.
+fn refused_error(transaction: &SignedTransaction, cause: Unavailable) -> CliError {
+    let (id, expires_at) = (transaction.id(), transaction.body().expires_at);
+    CliError::from(cause).hint(format!(
+        "try again later; if you do not trust the nodes, first check with: quipu tx show {id} --expires-at {expires_at}"
+    ))
 }
 
 fn unresolved_error(transaction: &SignedTransaction) -> CliError {
