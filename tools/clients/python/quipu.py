@@ -1035,10 +1035,10 @@ class Client:
                 return content
             except (Refused, OSError, http.client.HTTPException, TooLong, _Malformed) as error:
                 failures[node] = _explain(error)
-                if _is_untrusted(error):
+                if _is_untrusted(error) or isinstance(error, _Malformed):
                     untrusted.add(node)
                 has_arrived = has_arrived or may_have_arrived(error)
-                is_lacking = isinstance(error, _Malformed) or getattr(error, "code", None) == "not_known_here"
+                is_lacking = isinstance(error, Refused) and error.code == "not_known_here"
                 lacking += is_lacking
                 if body is not None and self._is_impatient and isinstance(error, Refused):
                     # `Shards` would sign again after these refusals, although the node has the transaction.
@@ -1062,7 +1062,8 @@ class Client:
     def open(self, path, query, body, headers, timeout: float | None = None):
         query = {name: as_bytes(value, name) if isinstance(value, str) else value for name, value in query.items()}
         query = urllib.parse.urlencode({name: value for name, value in query.items() if value is not None})
-        node = _attempted_node.get(self.nodes[0])
+        # An override of `open` in another client may have called this one.
+        node = attempted if (attempted := _attempted_node.get(None)) in self.nodes.copy() else self.nodes[0]
         url = node + path + (f"?{query}" if query else "")
         kind = {} if body is None else {"Content-Type": "application/octet-stream"}
         request = urllib.request.Request(url, body, self.headers | headers | kind)

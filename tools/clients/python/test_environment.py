@@ -71,6 +71,15 @@ class Environment(unittest.TestCase):
         with mock.patch("quipu.PATIENCE", -1), ThreadPoolExecutor(2) as pool:
             self.assertEqual(list(pool.map(client.get, "ab")), [{"value": "v"}] * 2)
 
+    def test_an_override_of_open_can_use_another_client(self) -> None:
+        outer, inner = (quipu.Client(self.serve(200, {"value": name})) for name in ("outer", "inner"))
+        with mock.patch.object(outer, "open", inner.open):
+            self.assertEqual(outer.get("k"), {"value": "inner"})
+
+    def test_a_malformed_answer_does_not_end_the_wait_for_a_busy_node(self) -> None:
+        self.fails("malformed|503", quipu.Client(self.serve(200, {}), self.serve(503, {"code": "busy"})).get, "k")
+        self.assertGreater(self.now, quipu.PATIENCE)
+
     def test_errors_survive_pickling(self) -> None:
         result = {"id": quipu.transaction_id(SIGNED), "status": "failed", "reason": "r", "failed_operation": "0"}
         self.fails("version 1.0", quipu.Client(self.serve(200, result)).send, SIGNED)

@@ -14,7 +14,16 @@ import { expectWholeProof } from "./proof.js";
 import { expectWholeReceipt } from "./receipt.js";
 import type { ChainEvent, Change, Data, Entry, Result, TransactionRecord } from "./responses.js";
 import { BadResponse, checkEventStream, checkShape, describeForeign, problemOf } from "./shapes.js";
-import { baseUrl, isUntrusted, neverConnected, readEvents, readWhole, request, unrepeatable } from "./transport.js";
+import {
+  baseUrl,
+  isTlsAlert,
+  isUntrusted,
+  neverConnected,
+  readEvents,
+  readWhole,
+  request,
+  unrepeatable,
+} from "./transport.js";
 import { Verifier, networkOf } from "./verifier.js";
 
 export { put, remove, require } from "./operations.js";
@@ -586,9 +595,11 @@ export class Client {
         const response = await this.#open(node, path, query, body, { Accept: accept }, this.#timeoutMs);
         return await readAnswer(response, this.#timeoutMs, decode);
       } catch (error) {
-        hasArrived ||= mayHaveArrived(error);
+        hasArrived ||= mayHaveArrived(error) || (this[VERIFIER].isEnabled && isTlsAlert(error));
         failures.set(node, (error as Error).message);
-        isLacking = error instanceof BadResponse || (error instanceof Refused && error.code === "not_known_here");
+        const isMalformed = error instanceof BadResponse;
+        if (isMalformed) untrusted.add(node);
+        isLacking = error instanceof Refused && error.code === "not_known_here";
         if (isLacking) lacking += 1;
         if (body !== undefined && this.#isImpatient && error instanceof Refused) {
           // `Shards` would sign again after these refusals, although the node has the transaction.
@@ -602,7 +613,7 @@ export class Client {
         // An attempt that is still pending at the deadline would turn a refusal into an unknown outcome.
         const reserveMs = body !== undefined && !hasArrived ? RESEND_RESERVE_MS : 0;
         const isOver = (isHurried || Date.now() + reserveMs > deadline) && attempts >= this.#nodes.length;
-        const isFinal = this.#trustsNone(untrusted, node, error) || !isPassing(error) || isOver;
+        const isFinal = this.#trustsNone(untrusted, node, error) || !(isMalformed || isPassing(error)) || isOver;
         if (isLacking ? lacking === this.#nodes.length : isFinal) {
           if (error instanceof TypeError || error instanceof DOMException) {
             // The last node's failure must not hide those of the others. A `DOMException` has no setter for this.

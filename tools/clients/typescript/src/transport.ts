@@ -25,6 +25,11 @@ export function isUntrusted(error: unknown): boolean {
   return /CERT|UNABLE_TO_VERIFY/.test(reasonOf(error));
 }
 
+/** Whether the server ended the TLS session with an alert. A dishonest one can do so after it has read the request. */
+export function isTlsAlert(error: unknown): boolean {
+  return /_ALERT_/.test(reasonOf(error));
+}
+
 /** The cause of a failed `fetch`, with advice if that may be the caller's environment. */
 function explain(error: TypeError): string {
   const reason = reasonOf(error) || (error.cause instanceof Error ? error.cause : error).message;

@@ -41,6 +41,22 @@ test("a refused transaction is not sent again just before the deadline", async (
   }
 });
 
+test("a malformed answer does not end the wait for a busy node", async (t) => {
+  const clock = skipPauses(t, 5_000);
+  const client = new Client([await serve(t, 200, {}), await serve(t, 503, { code: "busy" })]);
+  await assert.rejects(client.get("k"), /malformed|503/);
+  assert.ok(clock.now > 30_000);
+});
+
+test("a server's TLS alert does not prove that a transaction has not arrived", async (t) => {
+  const client = new Client(await serve(t, 200, {}), { genesis: "00".repeat(32) });
+  const cause = { code: "ERR_SSL_SSLV3_ALERT_BAD_CERTIFICATE" };
+  t.mock.method(globalThis, "fetch", () => Promise.reject(new TypeError("fetch failed", { cause })));
+  await assert.rejects(client.send(SIGNED), /Unsettled.*client certificate/);
+  cause.code = "CERT_HAS_EXPIRED";
+  await assert.rejects(client.send(SIGNED), /TypeError.*CERT_HAS_EXPIRED/);
+});
+
 test("a proxy's answers are named", async (t) => {
   skipPauses(t, 60_000);
   const login = await serve(t, 200, "<h1>Sign in", { "Content-Type": "text/html" });
