@@ -24,7 +24,7 @@ use super::state::ExportState;
 /// file is missing. It publishes nothing before it has reached the last block of the earlier export and found it equal.
 ///
 /// Tables that were written without the columns for several ledgers continue without them, because their source may
-/// have pruned its old blocks. Those of a shard need the columns, so all their files are written again.
+/// have pruned its old blocks. [`Self::open_adding_columns`] adds them to the tables of a shard.
 pub struct TableWriter {
     /// The files of the range with the last pushed block, unless that range is complete already.
     files: Option<RangeFiles>,
@@ -68,11 +68,28 @@ impl TableWriter {
     /// # Errors
     /// If the directory cannot be used, is locked, or has other contents.
     pub fn open(path: &Path, network: NetworkId) -> Result<Self, TablesError> {
+        Self::open_with(path, network, false)
+    }
+
+    /// Like [`Self::open`], but if the tables are a shard's and lack the columns for several ledgers, the writer starts
+    /// at block 0 and replaces all files in one commit.
+    ///
+    /// # Errors
+    /// Like [`Self::open`].
+    pub fn open_adding_columns(path: &Path, network: NetworkId) -> Result<Self, TablesError> {
+        Self::open_with(path, network, true)
+    }
+
+    fn open_with(path: &Path, network: NetworkId, adds_columns: bool) -> Result<Self, TablesError> {
         let directory = Directory::open(path)?;
         let state = directory.state()?;
         let published = state.as_ref().map_or(Format::Linked, |state| state.format);
         let is_shard = state.as_ref().is_some_and(|state| state.end.governance().is_shard());
-        let format = if is_shard { Format::Linked } else { published };
+        let format = if is_shard && adds_columns {
+            Format::Linked
+        } else {
+            published
+        };
         let (start, earlier, missing) = match state {
             Some(ExportState { end, .. }) if end.tip().network() != network => {
                 let tables = end.tip().network();

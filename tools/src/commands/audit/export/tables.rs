@@ -52,7 +52,10 @@ pub(super) fn export_shards(
             "{} has the tables of one ledger, but the source is a sharded network",
             dir.display()
         );
-        return Err(CliError::general("not_tables", text).hint("give --out a new directory"));
+        return Err(CliError::general("not_tables", text).hint(
+            "give --out a new directory; to continue these tables, first move them to its subdirectory for their \
+             shard, such as shard1",
+        ));
     }
     let (mut objects, mut texts) = (Vec::new(), Vec::new());
     for shard in shards {
@@ -81,7 +84,18 @@ pub(super) fn export_shards(
 }
 
 fn update(source: &ChainSource, dir: &Path, output: Output) -> Result<TablesSummary, CliError> {
-    let mut writer = TableWriter::open(dir, source.network())?;
+    let writer = TableWriter::open_adding_columns(dir, source.network())?;
+    let is_adding_columns = writer.is_adding_columns();
+    match write_blocks(writer, source, output) {
+        Err(error) if is_adding_columns && error.code == "not_whole" => {
+            output.note("the source lacks old blocks, so the tables continue without those columns");
+            write_blocks(TableWriter::open(dir, source.network())?, source, output)
+        }
+        result => result,
+    }
+}
+
+fn write_blocks(mut writer: TableWriter, source: &ChainSource, output: Output) -> Result<TablesSummary, CliError> {
     if Some(source.last().height) < writer.height() {
         return Ok(writer.finish_behind(source.last())?);
     }
@@ -136,9 +150,14 @@ fn describe(summary: TablesSummary, source: &ChainSource, dir: &Path) -> (Value,
         ));
     }
     if !summary.has_ledger_columns {
-        lines.push(
-            "columns       those for shards and intents are missing; an export to a new directory has them".to_owned(),
-        );
+        let remedy = if summary.is_shard {
+            "the next export from a source with all blocks adds them"
+        } else {
+            "an export to a new directory has them"
+        };
+        lines.push(format!(
+            "columns       those for shards and intents are missing; {remedy}"
+        ));
     }
     (json, lines.join("\n") + shard_line(summary.is_shard))
 }
