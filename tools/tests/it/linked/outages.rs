@@ -58,44 +58,6 @@ fn values(net: &Network, line: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_link_keeps_what_no_option_changes() {
-    let net = three_ledgers();
-    let north = |line: &str| net.ok(&format!("--network north {line}"));
-    let link = |from: &str, name: &str| {
-        let links = net.ok(&format!("--network {from} link list"));
-        links["links"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|link| link["name"] == name)
-            .unwrap()["urls"]
-            .clone()
-    };
-    let [one, two, three] = [1, 2, 3].map(|number| format!("https://{number}.example"));
-    north(&format!("link add east --name orient --url {one}"));
-    net.ok(&format!("--network east link add north --name arctic --url {two}"));
-    for repeated in ["east", "east/genesis.toml --both", "east --both --sign requests"] {
-        assert_eq!(
-            north(&format!("link add {repeated}"))["requests"],
-            json!([]),
-            "{repeated}"
-        );
-    }
-    north("link add east --both --name levant");
-    assert_eq!(
-        [link("north", "levant"), link("east", "arctic")],
-        [json!([one]), json!([two])]
-    );
-    north(&format!("shard init east south --url east={three}"));
-    assert_eq!(
-        [link("north", "levant"), link("east", "arctic")],
-        [json!([three]), json!([two])]
-    );
-    north("link add east --no-urls");
-    assert_eq!(link("north", "levant"), json!([]));
-}
-
-#[test]
 fn a_ledger_that_is_down_keeps_only_its_own_locks() {
     let net = three_ledgers();
     let north = |line: &str| net.ok(&format!("--network north {line}"));
@@ -211,6 +173,45 @@ mod full_tier {
     const KEYS: usize = 4000;
 
     #[test]
+    #[ignore = "full tier"]
+    fn a_link_keeps_what_no_option_changes() {
+        let net = three_ledgers();
+        let north = |line: &str| net.ok(&format!("--network north {line}"));
+        let link = |from: &str, name: &str| {
+            let links = net.ok(&format!("--network {from} link list"));
+            links["links"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|link| link["name"] == name)
+                .unwrap()["urls"]
+                .clone()
+        };
+        let [one, two, three] = [1, 2, 3].map(|number| format!("https://{number}.example"));
+        north(&format!("link add east --name orient --url {one}"));
+        net.ok(&format!("--network east link add north --name arctic --url {two}"));
+        for repeated in ["east", "east/genesis.toml --both", "east --both --sign requests"] {
+            assert_eq!(
+                north(&format!("link add {repeated}"))["requests"],
+                json!([]),
+                "{repeated}"
+            );
+        }
+        north("link add east --both --name levant");
+        assert_eq!(
+            [link("north", "levant"), link("east", "arctic")],
+            [json!([one]), json!([two])]
+        );
+        north(&format!("shard init east south --url east={three}"));
+        assert_eq!(
+            [link("north", "levant"), link("east", "arctic")],
+            [json!([three]), json!([two])]
+        );
+        north("link add east --no-urls");
+        assert_eq!(link("north", "levant"), json!([]));
+    }
+
+    #[test]
     #[ignore = "full tier: it adds a shard and removes one"]
     fn killed_imports_write_each_record_once_across_moves_and_old_copies_fail_verification() {
         let net = three_ledgers();
@@ -230,7 +231,10 @@ mod full_tier {
             ));
             net.ok(&format!("--network north shard {change}"));
         }
-        println!("{}", net.ok(IMPORT));
+        net.ok(IMPORT);
+        let certified = net.run_text(&format!("{IMPORT} --wait certified")).expect(0).out;
+        assert!(certified.contains(": 0 applied, 0 failed"), "{certified}");
+        assert!(certified.matches("certified up to").count() >= 2, "{certified}");
         assert_eq!(values(&net, "scan --limit 10000"), ["2"; KEYS]);
 
         let mut applied = BTreeMap::<String, usize>::new();
