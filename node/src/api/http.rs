@@ -264,8 +264,14 @@ impl HttpServer {
         let api = Api::new(settings, credentials.clone(), node_info, service);
         let (stop, stopped) = watch::channel(false);
         let subscriptions = Arc::clone(&api.subscriptions);
-        runtime.spawn(Subscriptions::run(api.clone()));
         runtime.spawn(stall::detect(api.clone()));
+        let (announce, mut stopping) = (Subscriptions::run(api.clone()), stopped.clone());
+        runtime.spawn(async move {
+            tokio::select! {
+                () = announce => {}
+                _ = stopping.changed() => {}
+            }
+        });
         let listener_context = listener::ListenerContext {
             credentials,
             proxy,
@@ -300,7 +306,7 @@ impl HttpServer {
 impl Drop for HttpServer {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
+            listener::shut_down(runtime, self.stop.clone());
         }
     }
 }

@@ -22,7 +22,9 @@ use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_io_timeout::TimeoutStream;
 use tower::ServiceExt as _;
@@ -57,13 +59,16 @@ pub(crate) struct ListenerContext {
     pub(crate) router: Router,
 }
 
-/// Accepts and serves connections until `stop` changes.
+/// Accepts and serves connections until `stop` changes. Each connection holds a clone of `stop` until its task ends.
 pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, mut stop: watch::Receiver<bool>) {
     let context = Arc::new(context);
     let connections = GracefulShutdown::new();
+    // Dropping the set aborts the connections that outlast the drain.
+    let mut tasks = JoinSet::new();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
+            Some(_) = tasks.join_next() => continue,
             _ = stop.changed() => break,
         };
         match accepted {
@@ -72,12 +77,13 @@ pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, mut s
                     tracing::debug!(%from, "connection limit reached; connection rejected");
                     continue;
                 };
-                tokio::spawn(on_connection(
+                tasks.spawn(on_connection(
                     stream,
                     from,
                     permit,
                     Arc::clone(&context),
                     connections.watcher(),
+                    stop.clone(),
                 ));
             }
             Err(error) => {
@@ -88,6 +94,19 @@ pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, mut s
     }
     drop(listener);
     let _timed_out = timeout(DRAIN_TIMEOUT, connections.shutdown()).await;
+}
+
+/// Signals `stop`, and shuts `runtime` down once all receivers of `stop` are dropped. It does not wait for that.
+///
+/// A runtime does not wait for a task that is in `block_in_place`, as a slow read of the store or the archive is. If
+/// the runtime were shut down first, that task would panic at its next use of a timer.
+pub(super) fn shut_down(runtime: Runtime, stop: watch::Sender<bool>) {
+    stop.send_replace(true);
+    let handle = runtime.handle().clone();
+    handle.spawn(async move {
+        stop.closed().await;
+        runtime.shutdown_background();
+    });
 }
 
 /// Why a connection ended abnormally.
@@ -107,6 +126,7 @@ async fn on_connection(
     permit: ConnectionPermit,
     context: Arc<ListenerContext>,
     watcher: Watcher,
+    _running: watch::Receiver<bool>,
 ) {
     // Responses are written whole, so Nagle's algorithm would only add latency.
     let _best_effort_nodelay = stream.set_nodelay(true);
@@ -157,4 +177,51 @@ async fn serve_requests(
         .max_headers(MAX_HEADERS)
         .serve_connection(TokioIo::new(stream), service);
     watcher.watch(connection).await.map_err(ConnectionError::Http)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use crossbeam_channel::unbounded;
+    use quipu_testkit::wait_until;
+
+    use super::*;
+    use crate::config::http::HttpSettings;
+
+    #[test]
+    fn a_request_that_blocks_beyond_the_shutdown_can_still_use_timers() {
+        let ((report, reports), (release, released)) = (unbounded(), unbounded::<()>());
+        let handler = move || async move {
+            tokio::task::block_in_place(|| {
+                report.send("blocked").unwrap();
+                released.recv().unwrap();
+            });
+            tokio::select! {
+                biased;
+                () = tokio::time::sleep(Duration::MAX) => {}
+                () = std::future::ready(()) => report.send("polled a timer").unwrap(),
+            }
+            std::future::pending::<()>().await;
+        };
+        let context = ListenerContext {
+            credentials: Credentials::load("".as_ref(), &HttpSettings::local(0)).unwrap(),
+            proxy: Proxy::default(),
+            limits: Arc::new(ClientLimits::new(64, 100)),
+            router: Router::new().fallback(handler),
+        };
+        let (runtime, (stop, stopped)) = (Runtime::new().unwrap(), watch::channel(false));
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.write_all(b"GET / HTTP/1.1\r\nHost: node\r\n\r\n").unwrap();
+        let serving = runtime.spawn(serve(listener, context, stopped));
+        let idle = runtime.spawn(std::future::pending::<()>());
+        assert_eq!(reports.recv(), Ok("blocked"));
+
+        shut_down(runtime, stop);
+        wait_until("the listener has stopped", || serving.is_finished());
+        release.send(()).unwrap();
+        assert_eq!(reports.recv(), Ok("polled a timer"));
+        wait_until("the runtime is shut down", || idle.is_finished());
+    }
 }
