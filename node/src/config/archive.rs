@@ -70,8 +70,7 @@ pub struct ArchiveConfig {
     /// How often a request is [retried](object-stores.md#retries) after a transient failure: 0 to 255. If omitted, 10.
     #[serde(default)]
     pub s3_retries: Option<u8>,
-    /// Where requests name the bucket: `path`, or `virtual` (in the host name). If omitted, `virtual` for Amazon S3 if
-    /// the bucket's name allows it, and `path` with an endpoint.
+    /// Where requests name the bucket: `path`, or `virtual` (in the host name). If omitted, `path`.
     #[serde(default)]
     pub s3_addressing: Option<S3Addressing>,
     /// Server-side encryption of uploads: `AES256`, `aws:kms` or `aws:kms:dsse`. If omitted, the bucket's default.

@@ -33,8 +33,7 @@ pub(crate) struct S3Args {
     /// How often to retry a request after a transient failure (default: 10).
     #[arg(long, help_heading = S3_HEADING, value_name = "N")]
     s3_retries: Option<u8>,
-    /// Where requests name the bucket: path, or virtual for virtual-hosted addresses (default: virtual for Amazon S3, and
-    /// path with an endpoint).
+    /// Where requests name the bucket: path, or virtual for virtual-hosted addresses (default: path).
     #[arg(long, help_heading = S3_HEADING, value_name = "STYLE", value_parser = read_variant::<S3Addressing>)]
     s3_addressing: Option<S3Addressing>,
     /// The server-side encryption of uploads: AES256, aws:kms or aws:kms:dsse (default: the bucket's).

@@ -58,8 +58,7 @@ pub struct S3Settings {
     /// How often a request is retried after a transient failure, with pauses of 0.2 to 2.5 s. Retries also end once the
     /// request has taken longer than [`Self::timeout`] plus 2.5 s for each allowed retry.
     pub retries: u8,
-    /// Where a request names the bucket. With `None`, that is the host name if there is no [`Self::endpoint`] and the
-    /// bucket's name is a DNS label, and otherwise the path.
+    /// Where a request names the bucket. With `None`, that is the path.
     pub addressing: Option<S3Addressing>,
     /// The server-side encryption that uploads request, or `None` for the bucket's default.
     pub encryption: Option<S3Encryption>,
@@ -236,12 +235,7 @@ impl S3Settings {
         let amazon = amazon.filter(|_| (1..=63).contains(&self.region.len()) && self.region.bytes().all(is_name));
         let amazon = amazon.ok_or_else(|| invalid("region", "expected a name such as us-east-1"))?;
         let endpoint = self.endpoint.as_deref().map_or(Ok(amazon), check_endpoint)?;
-        // Amazon's wildcard certificate does not cover a name with dots.
-        let prefers_host = self.endpoint.is_none() && is_dns_label(bucket);
-        if !self
-            .addressing
-            .map_or(prefers_host, |style| style == S3Addressing::Virtual)
-        {
+        if self.addressing != Some(S3Addressing::Virtual) {
             return Ok((endpoint, S3Addressing::Path));
         }
         let start = format!("://{bucket}.");
@@ -315,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bucket_is_in_the_host_name_at_amazon_or_on_request() {
+    fn the_bucket_is_in_the_host_name_only_on_request() {
         let address = |endpoint: Option<&str>, region: &str, addressing, bucket| {
             let mut settings = S3Settings::new(S3Credentials::Anonymous);
             (settings.endpoint, settings.region) = (endpoint.map(str::to_owned), region.to_owned());
@@ -324,10 +318,15 @@ mod tests {
         };
         let (path, hosted) = (Some(S3Addressing::Path), Some(S3Addressing::Virtual));
         for (region, style, bucket, url) in [
-            ("eu-west-1", None, "old", "https://old.s3.eu-west-1.amazonaws.com"),
-            ("cn-north-1", None, "old", "https://old.s3.cn-north-1.amazonaws.com.cn"),
+            ("eu-west-1", hosted, "old", "https://old.s3.eu-west-1.amazonaws.com"),
+            (
+                "cn-north-1",
+                hosted,
+                "old",
+                "https://old.s3.cn-north-1.amazonaws.com.cn",
+            ),
             ("eu-west-1", path, "old", "https://s3.eu-west-1.amazonaws.com/"),
-            ("eu-west-1", None, "a.b", "https://s3.eu-west-1.amazonaws.com/"),
+            ("eu-west-1", None, "old", "https://s3.eu-west-1.amazonaws.com/"),
             ("us-east-1", None, "Old", "https://s3.us-east-1.amazonaws.com/"),
         ] {
             assert_eq!(address(None, region, style, bucket).unwrap(), url);
