@@ -187,6 +187,25 @@ impl ArchiveWriter {
         self.store_full_segments()
     }
 
+    /// Counts the stored segments in the manifest, unless that was updated within the last five seconds. Call it
+    /// regularly between flushes: a reader cannot notice the loss of last segments that the manifest does not count.
+    ///
+    /// # Errors
+    /// If the storage fails, or the manifest is damaged.
+    pub fn update_manifest_if_due(&mut self) -> Result<(), ArchiveError> {
+        let is_due = self.archive.manifest.last() < self.stored && self.counted_at.elapsed() >= MANIFEST_INTERVAL;
+        self.stored
+            .filter(|_| is_due)
+            .map_or(Ok(()), |stored| self.count_stored(stored))
+    }
+
+    /// Raises the count some time after the segments were stored. If the place has become empty since, as a mount
+    /// point can, this fails: a new manifest there would describe a damaged archive.
+    fn count_stored(&mut self, stored: Height) -> Result<(), ArchiveError> {
+        Archive::open(self.archive.backend.clone())?;
+        self.raise_count(stored)
+    }
+
     /// Stores the blocks that a certificate covers as a short segment, if the archive lacks any of them, and brings the
     /// manifest up to date.
     ///
@@ -195,7 +214,7 @@ impl ArchiveWriter {
     pub fn flush(&mut self) -> Result<(), ArchiveError> {
         match (self.covered(), self.stored) {
             (Some(last), stored) if Some(last) > stored => self.store(last),
-            (_, Some(stored)) if self.archive.manifest.last() < Some(stored) => self.raise_count(stored),
+            (_, Some(stored)) if self.archive.manifest.last() < Some(stored) => self.count_stored(stored),
             _ => Ok(()),
         }
     }

@@ -98,6 +98,7 @@ impl Archiver {
             if tail.is_due(self.interval()) && self.write(&mut writer, ArchiveWriter::flush)? {
                 tail.on_stored();
             }
+            writer.update_manifest_if_due()?;
             self.archive.stats.writes.clear(RESUMED);
             thread::sleep(self.interval().min(MAX_POLL_INTERVAL));
         }

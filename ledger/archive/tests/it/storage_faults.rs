@@ -65,6 +65,18 @@ fn an_archive_that_vanishes_while_it_is_open_is_no_damage() {
 }
 
 #[test]
+fn a_late_count_creates_no_manifest_in_a_place_that_has_become_empty() {
+    let (chain, memory) = (Chain::small("x"), Memory::default());
+    let mut writer = chain.writer(&memory.backend(), 1).unwrap();
+    for block in &chain.blocks {
+        writer.push(block).unwrap();
+    }
+    memory.lock().files.clear();
+    let flushed = writer.flush();
+    assert!(memory.lock().files.is_empty(), "{flushed:?}");
+}
+
+#[test]
 fn the_manifest_is_not_written_after_every_segment() {
     let started = Instant::now();
     let memory = Memory::of(&Chain::plain(20, true), 1);
@@ -84,4 +96,25 @@ fn a_directory_takes_large_files_many_files_and_unreadable_foreign_ones() {
     }
     std::os::unix::fs::symlink("loop", dir.path().join("loop")).unwrap();
     assert_eq!(files(&backend).len(), 601);
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier: it waits until the manifest is due"]
+    fn an_idle_writer_counts_its_full_segments_without_a_flush() {
+        let (chain, memory) = (Chain::small("x"), Memory::default());
+        let mut writer = chain.writer(&memory.backend(), 4).unwrap();
+        for block in &chain.blocks {
+            writer.push(block).unwrap();
+        }
+        quipu_testkit::wait_until("the loss of the last segment is noticed", || {
+            writer.update_manifest_if_due().unwrap();
+            matches!(
+                read(&memory.with(&file(4, 7), None).backend()),
+                Err(ArchiveError::Damaged(_))
+            )
+        });
+    }
 }
