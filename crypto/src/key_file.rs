@@ -271,7 +271,11 @@ fn sync_parent_dir(path: &Path) -> io::Result<()> {
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
-    File::open(parent)?.sync_all()
+    match File::open(parent)?.sync_all() {
+        // CIFS and some FUSE file systems cannot fsync a directory.
+        Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported) => Ok(()),
+        synced => synced,
+    }
 }
 
 /// Returns the PKCS#8 document in a file and whether it is encrypted. Fails if the file's mode is too open.

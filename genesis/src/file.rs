@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::random::{self, RandomError};
-use quipu_ledger::atomic_file::{self, WriteOptions};
+use quipu_ledger::atomic_file::{self, SyncMode, WriteOptions};
 
 use crate::limits::MAX_FILE_BYTES;
 
@@ -123,16 +123,16 @@ pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
 
 fn write(path: &Path, text: &str, create_new: bool) -> Result<(), FileError> {
     // The directory is the user's, so the temporary file gets a random name that no other file has.
-    let temporary = path
-        .parent()
-        .unwrap_or(path)
-        .join(format!(".quipu-{}.tmp", hex::encode(random::bytes::<8>()?)));
+    let dir = path.parent().unwrap_or(path);
+    let temporary = dir.join(format!(".quipu-{}.tmp", hex::encode(random::bytes::<8>()?)));
     let options = WriteOptions {
         create_new,
         temporary: Some(&temporary),
-        ..WriteOptions::default()
+        durability: SyncMode::Contents,
     };
-    atomic_file::write(path, text.as_bytes(), options).map_err(|source| match source.kind() {
+    let written = atomic_file::write(path, text.as_bytes(), options);
+    let synced = written.and_then(|()| atomic_file::sync_dir_if_possible(dir));
+    synced.map_err(|source| match source.kind() {
         io::ErrorKind::AlreadyExists => FileError::Exists { path: path.to_owned() },
         _ => FileError::Io {
             path: path.to_owned(),

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use directory::sync_directory;
 pub use s3::{S3Addressing, S3Credentials, S3Encryption, S3Settings};
 
 use crate::error::ArchiveError;

@@ -19,7 +19,7 @@ pub use settings::{SETTINGS_FILE, read_settings, write_settings};
 
 #[doc(hidden)]
 pub use crate::compat::in_backup::*;
-use crate::storage::atomic_file::{self, WriteOptions};
+use crate::storage::atomic_file::{self, SyncMode, WriteOptions};
 use crate::storage::store::{OpenError, Store, StoreSummary};
 
 /// The file name of the manifest in a backup directory.
@@ -152,9 +152,15 @@ impl BackupManifest {
 
     /// Writes the manifest atomically, after syncing the directory of the files that it lists.
     fn write(&self, dir: &Path) -> Result<(), BackupError> {
-        sync_dir(&dir.join(STORE_DIR))?;
+        let sync = |dir: &Path| atomic_file::sync_dir_if_possible(dir).map_err(io_error_at(dir));
+        sync(&dir.join(STORE_DIR))?;
         let path = dir.join(MANIFEST_FILE);
-        atomic_file::write(&path, self.encode().as_bytes(), WriteOptions::default()).map_err(io_error_at(&path))
+        let options = WriteOptions {
+            durability: SyncMode::Contents,
+            ..WriteOptions::default()
+        };
+        atomic_file::write(&path, self.encode().as_bytes(), options).map_err(io_error_at(&path))?;
+        sync(dir)
     }
 
     /// Compares the backup in `dir` with the manifest and returns the files that differ, sorted by name.

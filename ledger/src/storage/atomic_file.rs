@@ -61,6 +61,25 @@ pub fn write(path: &Path, bytes: &[u8], options: WriteOptions<'_>) -> io::Result
     Ok(())
 }
 
+/// Fsyncs an output directory that the user has chosen, if that is possible. CIFS and some FUSE file systems do not
+/// support it, and a directory cannot be opened without the permission to list it. An empty path means the current
+/// directory.
+///
+/// A node must not use this for its own state, because consensus relies on durable renames.
+///
+/// # Errors
+/// Any other failure, such as an I/O error.
+pub fn sync_dir_if_possible(dir: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+    /// Some systems refuse to fsync a read-only descriptor with this error, which has no `ErrorKind`.
+    const EBADF: i32 = 9;
+    match File::open(Path::new(".").join(dir)).and_then(|dir| dir.sync_all()) {
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported | PermissionDenied) => Ok(()),
+        Err(error) if error.raw_os_error() == Some(EBADF) => Ok(()),
+        synced => synced,
+    }
+}
+
 fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     // Creating a hard link fails atomically if the name exists, so there is no race between checking and creating.
     match fs::hard_link(from, to) {

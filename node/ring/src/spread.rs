@@ -21,7 +21,7 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A local copy that is to be placed.
 pub(crate) struct LocalCopy<'a> {
     pub(crate) held: Held,
-    /// `None` if the copy is damaged.
+    /// `None` if the copy is damaged or unreadable.
     pub(crate) file: Option<&'a File>,
     /// The peer that has the copy, and whether that may keep it. `None` for a writer.
     pub(crate) owner: Option<(&'a PeerContact, bool)>,

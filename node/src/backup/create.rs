@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::TimeMs;
 use quipu_genesis::text::write_time;
+use quipu_ledger::atomic_file::sync_dir_if_possible;
 use quipu_ledger::backup::{self, BackupError, BackupManifest, BackupProgress, STORE_DIR};
 use quipu_ledger::store::{Store, StoreError};
 
@@ -82,7 +83,7 @@ impl BackupDir {
             let final_dir = dir.join(name);
             let publish = || {
                 fs::rename(&temp_dir, &final_dir)?;
-                File::open(&dir)?.sync_all()
+                sync_dir_if_possible(&dir)
             };
             publish().map_err(io_error(&final_dir))?;
             Ok((final_dir, manifest))
@@ -102,7 +103,14 @@ fn write_backup(
     progress: BackupProgress<'_>,
 ) -> Result<BackupManifest, CreateBackupError> {
     fs::create_dir(temp_dir).map_err(io_error(temp_dir))?;
-    store.checkpoint(&temp_dir.join(STORE_DIR))?;
+    let data = temp_dir.join(STORE_DIR);
+    let refuses_fsync = || File::open(&data).is_ok_and(|dir| dir.sync_all().is_err());
+    match store.checkpoint(&data) {
+        // RocksDB renames the complete copy to `data`, and then fsyncs that directory. `seal` repeats the fsync, and
+        // tells an I/O error from a file system that does not support it.
+        Err(_) if refuses_fsync() => {}
+        copied => copied?,
+    }
     if let Some(settings) = settings {
         settings.write_to_backup(temp_dir)?;
     }

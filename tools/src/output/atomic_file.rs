@@ -10,6 +10,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use quipu_ledger::atomic_file::sync_dir_if_possible;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
@@ -59,9 +60,6 @@ impl AtomicFile {
 
     /// Renames the file to its final name and syncs the directory. The caller must have synced the contents.
     pub(crate) fn commit(self) -> io::Result<()> {
-        // Opened first: a failure after the rename would leave a file that blocks the next attempt.
-        let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let parent = File::open(parent.unwrap_or(Path::new(".")))?;
         match renameat_with(CWD, &self.temp_path, CWD, &self.path, RenameFlags::NOREPLACE) {
             // Some file systems do not support `RENAME_NOREPLACE`.
             Err(Errno::INVAL | Errno::NOSYS) if self.path.symlink_metadata().is_err() => {
@@ -69,7 +67,7 @@ impl AtomicFile {
             }
             renamed => renamed?,
         }
-        parent.sync_all()
+        sync_dir_if_possible(self.path.parent().unwrap_or(Path::new(".")))
     }
 }
 

@@ -44,97 +44,129 @@ fn site_with_share() -> Site {
     site
 }
 
-#[test]
-fn a_share_needs_no_directory_fsync_and_is_reported_while_it_hangs() {
-    let mut site = site_with_share();
-    let operations = site.with_operations("a");
-    site.start("a");
-    site.put("before");
-    wait_for_doctor(&site, "fine", "has blocks 0 to");
-
-    fs::write(site.path("hang"), "").unwrap();
-    site.put("meanwhile");
-    wait_for_doctor(&site, "wrong", "the node reports");
-    assert!(site.log("a").contains("check for a hung mount"));
-    assert!(http_get(&operations, "/metrics").contains("\nquipu_archive_failing 1"));
-    fs::remove_file(site.path("hang")).unwrap();
-    wait_for_doctor(&site, "fine", "has blocks 0 to");
-
-    for (error, code) in [(Errno::NOTSUP, 0), (Errno::IO, 1)] {
-        fail_fsync_with(&mut site, error);
-        site.quipu(&format!("archive create a --to share/{code}")).expect(code);
-    }
-}
-
-#[test]
-fn the_options_and_a_nodes_settings_for_s3_shape_the_requests() {
-    // An empty bucket whose uploads stall.
-    let server = ScriptedServer::start(|_, head| match head {
-        _ if head.starts_with("PUT") => None,
-        _ if head.starts_with("GET /?") => Some(ScriptedServer::answer(200, "", "<ListBucketResult/>")),
-        _ => Some(ScriptedServer::answer(404, "", "<Code>NoSuchKey</Code>")),
-    });
-    let (server, mut site) = (server.unwrap(), Site::of(&["a"]));
-    let endpoint = server.endpoint.replace("127.0.0.1", "s3.localhost");
-    site.variables = surroundings(site.dir());
-    replace_file(&site.path("hosts"), "ledger.s3.localhost 0 127.0.0.1\n");
-    let variables = [
-        ("AWS_ACCESS_KEY_ID", "id"),
-        ("AWS_SECRET_ACCESS_KEY", "secret"),
-        ("AWS_SESSION_TOKEN", ""),
-        ("NO_PROXY", "*"),
-    ];
-    site.variables
-        .extend(variables.map(|(name, value)| (name, value.to_owned())));
-    let upload = |prefix: &str| {
-        let line = format!("PUT /{prefix}/quipu-archive.txt");
-        let requests = server.requests();
-        requests
-            .iter()
-            .find(|head| head.starts_with(&line))
-            .cloned()
-            .ok_or_else(|| requests.join("\n\n"))
-    };
-    let has = |head: &str, header: &str| {
-        head.lines()
-            .any(|line| line.strip_prefix("x-amz-server-side-encryption") == Some(header))
-    };
-
-    site.with_operations("a");
-    site.configure("a", |config| {
-        format!(
-            "{config}\n[archive]\nplace = 's3://ledger/node'\ns3_endpoint = '{endpoint}'\ns3_addressing = 'virtual'\n\
-             s3_sse_kms_key_id = 'alias/node'\ns3_timeout_seconds = 1\ns3_retries = 0\n"
-        )
-    });
-    site.start("a");
-    site.put("key");
-    let head = wait_for("the node uploads", || upload("node"));
-    assert!(
-        has(&head, ": aws:kms") && has(&head, "-aws-kms-key-id: alias/node"),
-        "{head}"
-    );
-    wait_for_doctor(&site, "wrong", "did not answer in time");
-
-    site.kill("a");
-    let head = wait_for("the command uploads", || {
-        let options = "--s3-addressing virtual --s3-sse AES256 --s3-timeout 500ms --s3-retries 0";
-        let failed = site.quipu(&format!(
-            "archive create a --to s3://ledger/command --s3-endpoint {endpoint} {options}"
-        ));
-        assert_eq!(failed.expect(1).error().0, "archive_unavailable");
-        upload("command")
-    });
-    assert!(has(&head, ": AES256"), "{head}");
-}
-
 mod full_tier {
     use super::*;
     use crate::run::network::Network;
     use crate::run::said;
 
     #[test]
-    #[ignore = "full tier: the quick tier covers a node on a share"]
+    #[ignore = "full tier: it waits for time limits"]
+    fn a_share_needs_no_directory_fsync_and_is_reported_while_it_hangs() {
+        let mut site = site_with_share();
+        let operations = site.with_operations("a");
+        site.start("a");
+        site.put("before");
+        wait_for_doctor(&site, "fine", "has blocks 0 to");
+
+        fs::write(site.path("hang"), "").unwrap();
+        site.put("meanwhile");
+        wait_for_doctor(&site, "wrong", "the node reports");
+        assert!(site.log("a").contains("check for a hung mount"));
+        assert!(http_get(&operations, "/metrics").contains("\nquipu_archive_failing 1"));
+        fs::remove_file(site.path("hang")).unwrap();
+        wait_for_doctor(&site, "fine", "has blocks 0 to");
+
+        for (error, code) in [(Errno::NOTSUP, 0), (Errno::IO, 1)] {
+            fail_fsync_with(&mut site, error);
+            site.quipu(&format!("archive create a --to share/{code}")).expect(code);
+        }
+    }
+
+    #[test]
+    #[ignore = "full tier: it waits for time limits"]
+    fn the_options_and_a_nodes_settings_for_s3_shape_the_requests() {
+        // An empty bucket whose uploads stall.
+        let server = ScriptedServer::start(|_, head| match head {
+            _ if head.starts_with("PUT") => None,
+            _ if head.starts_with("GET /?") => Some(ScriptedServer::answer(200, "", "<ListBucketResult/>")),
+            _ => Some(ScriptedServer::answer(404, "", "<Code>NoSuchKey</Code>")),
+        });
+        let (server, mut site) = (server.unwrap(), Site::of(&["a"]));
+        let endpoint = server.endpoint.replace("127.0.0.1", "s3.localhost");
+        site.variables = surroundings(site.dir());
+        replace_file(&site.path("hosts"), "ledger.s3.localhost 0 127.0.0.1\n");
+        let variables = [
+            ("AWS_ACCESS_KEY_ID", "id"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+            ("AWS_SESSION_TOKEN", ""),
+            ("NO_PROXY", "*"),
+        ];
+        site.variables
+            .extend(variables.map(|(name, value)| (name, value.to_owned())));
+        let upload = |prefix: &str| {
+            let line = format!("PUT /{prefix}/quipu-archive.txt");
+            let requests = server.requests();
+            requests
+                .iter()
+                .find(|head| head.starts_with(&line))
+                .cloned()
+                .ok_or_else(|| requests.join("\n\n"))
+        };
+        let has = |head: &str, header: &str| {
+            head.lines()
+                .any(|line| line.strip_prefix("x-amz-server-side-encryption") == Some(header))
+        };
+
+        site.with_operations("a");
+        site.configure("a", |config| {
+        format!(
+            "{config}\n[archive]\nplace = 's3://ledger/node'\ns3_endpoint = '{endpoint}'\ns3_addressing = 'virtual'\n\
+                 s3_sse_kms_key_id = 'alias/node'\ns3_timeout_seconds = 1\ns3_retries = 0\n"
+        )
+    });
+        site.start("a");
+        site.put("key");
+        let head = wait_for("the node uploads", || upload("node"));
+        assert!(
+            has(&head, ": aws:kms") && has(&head, "-aws-kms-key-id: alias/node"),
+            "{head}"
+        );
+        wait_for_doctor(&site, "wrong", "did not answer in time");
+
+        site.kill("a");
+        let head = wait_for("the command uploads", || {
+            let options = "--s3-addressing virtual --s3-sse AES256 --s3-timeout 500ms --s3-retries 0";
+            let failed = site.quipu(&format!(
+                "archive create a --to s3://ledger/command --s3-endpoint {endpoint} {options}"
+            ));
+            assert_eq!(failed.expect(1).error().0, "archive_unavailable");
+            upload("command")
+        });
+        assert!(has(&head, ": AES256"), "{head}");
+    }
+
+    #[test]
+    #[ignore = "full tier: it runs many commands"]
+    fn outputs_need_no_directory_fsync_but_a_nodes_store_does() {
+        let mut site = site_with_share();
+        std::os::unix::fs::symlink(site.path("share"), site.path("a/backups")).unwrap();
+        site.start("a");
+        site.put("key");
+        let backup = text(
+            &site
+                .quipu("backup create --node a --key administrator.key")
+                .expect(0)
+                .json()["backup"],
+        );
+        site.kill("a");
+        assert!(backup.contains("/share/"), "{backup}");
+        site.quipu(&format!("backup verify {backup} --genesis genesis.toml"))
+            .expect(0);
+        let restore = |dir: &str| format!("backup restore {backup} {dir} --genesis genesis.toml --address 127.0.0.1:1");
+        site.quipu(&restore("share/node")).expect(1);
+        site.quipu(&restore("node")).expect(0);
+        for (error, code) in [(Errno::INVAL, 0), (Errno::NOTSUP, 0), (Errno::IO, 1)] {
+            fail_fsync_with(&mut site, error);
+            let commands = ["export a --out", "export a --format parquet --out", "key generate"];
+            for (number, command) in commands.iter().enumerate() {
+                site.quipu(&format!("{command} share/{number}-{}", error.raw_os_error()))
+                    .expect(code);
+            }
+        }
+    }
+
+    #[test]
+    #[ignore = "full tier: it starts a node and a peer"]
     fn an_archive_peer_needs_no_directory_fsync() {
         let network = Network::created(1);
         network.reserve_peer_ports(&[1]);
@@ -151,7 +183,7 @@ mod full_tier {
     }
 
     #[test]
-    #[ignore = "full tier: the quick tier covers a running node"]
+    #[ignore = "full tier: it waits for time limits"]
     fn doctor_checks_the_archive_of_a_stopped_node() {
         let mut site = site_with_share();
         site.start("a");

@@ -10,6 +10,8 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use quipu_ledger::atomic_file::sync_dir_if_possible;
+
 use super::error::{TablesError, at};
 use super::range::HeightRange;
 use super::schema::Table;
@@ -23,7 +25,7 @@ const COMMITTED: &str = "_quipu_committed";
 pub(super) struct Directory {
     path: PathBuf,
     /// The open directory, which holds the lock.
-    handle: File,
+    _lock: File,
 }
 
 impl Directory {
@@ -45,7 +47,7 @@ impl Directory {
             return Err(TablesError::Unrelated(path.join(name)));
         }
         let path = path.to_owned();
-        let directory = Self { path, handle };
+        let directory = Self { path, _lock: handle };
         if has(COMMITTED) {
             directory.publish()?;
         }
@@ -98,9 +100,9 @@ impl Directory {
             let mut file = File::create_new(staging.join(STATE))?;
             file.write_all(&state.encode())?;
             file.sync_all()?;
-            File::open(&staging)?.sync_all()?;
+            sync_dir_if_possible(&staging)?;
             fs::rename(&staging, self.path.join(COMMITTED))?;
-            self.handle.sync_all()
+            sync_dir_if_possible(&self.path)
         };
         commit().map_err(at(&staging))?;
         self.publish()
@@ -120,15 +122,13 @@ impl Directory {
                     fs::rename(committed.join(name), &target).map_err(at(&target))?;
                 }
             }
-            File::open(&folder)
-                .and_then(|open| open.sync_all())
-                .map_err(at(&folder))?;
+            sync_dir_if_possible(&folder).map_err(at(&folder))?;
         }
         if names.iter().any(|name| name == STATE) {
             let target = self.path.join(STATE);
             fs::rename(committed.join(STATE), &target).map_err(at(&target))?;
         }
-        self.handle.sync_all().map_err(at(&self.path))?;
+        sync_dir_if_possible(&self.path).map_err(at(&self.path))?;
         fs::remove_dir_all(&committed).map_err(at(&committed))
     }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, path};
 
-use rustix::io::Errno;
+use quipu_ledger::atomic_file::sync_dir_if_possible;
 use tempfile::NamedTempFile;
 
 use super::{Backend, StoredObject, add_listed};
@@ -89,7 +89,7 @@ impl Backend for Directory {
         let name = name.to_owned();
         self.step(move |dir| {
             file.persist(dir.join(name))?;
-            sync_directory(dir)
+            sync_dir_if_possible(dir)
         })
     }
 
@@ -162,18 +162,5 @@ fn create_durably(dir: &Path) -> io::Result<()> {
     };
     create_durably(parent)?;
     fs::create_dir_all(dir)?;
-    sync_directory(parent)
-}
-
-/// Calls fsync on a directory, if that is possible. CIFS and some FUSE file systems do not support it, and a directory
-/// cannot be opened without the permission to list it.
-///
-/// # Errors
-/// Any other failure, such as an I/O error.
-pub fn sync_directory(dir: &Path) -> io::Result<()> {
-    let impossible = [Errno::INVAL, Errno::NOTSUP, Errno::NOSYS, Errno::BADF, Errno::ACCESS].map(Some);
-    match File::open(dir).and_then(|dir| dir.sync_all()) {
-        Err(error) if impossible.contains(&Errno::from_io_error(&error)) => Ok(()),
-        synced => synced,
-    }
+    sync_dir_if_possible(parent)
 }

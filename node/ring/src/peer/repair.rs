@@ -13,6 +13,7 @@ use quipu_archive::{ArchiveError, Segment, SegmentReader};
 use quipu_chord::COPIES;
 use quipu_crypto::id::Height;
 
+use super::store::Fault;
 use super::{PeerError, Shared};
 use crate::choice::random;
 use crate::claims::HeldCopy;
@@ -140,14 +141,16 @@ fn pass(shared: &Shared) -> Shortfall {
 /// Repairs one segment. Returns its placement if that is still incomplete.
 fn repair(shared: &Shared, first: Height) -> io::Result<Option<Placement>> {
     match shared.store.get(first) {
-        Some(copy) if copy.is_damaged => shared.store.retry_damaged(copy.held, read_all),
+        Some(copy) if copy.fault.is_some() => {
+            withdraw_if_failed(shared, copy.held, shared.store.reinstate(copy.held, read_all));
+        }
         Some(copy) => check_own(shared, copy.held, |segment| segment.spot_check(random())),
         None => {}
     }
     let Some(copy) = shared.store.get(first) else {
         return Ok(None);
     };
-    let file = (!copy.is_damaged).then(|| shared.store.file(copy.held.name));
+    let file = copy.fault.is_none().then(|| shared.store.file(copy.held.name));
     let placement = shared.ring.spread(&LocalCopy {
         held: copy.held,
         file: file.transpose()?.as_ref(),
@@ -190,16 +193,21 @@ fn check_in_full(shared: &Shared, first: Height) {
 
 /// Stops serving a local copy if it fails `check`.
 fn check_own(shared: &Shared, held: Held, check: impl FnOnce(Segment) -> Result<(), ArchiveError>) {
-    let reason = match shared
-        .store
-        .segment(held)
-        .and_then(|segment| segment.map(check).transpose())
-    {
+    let segment = shared.store.segment(held);
+    withdraw_if_failed(shared, held, segment.and_then(|segment| segment.map(check).transpose()));
+}
+
+/// Acts on the check of a local copy. An unreadable copy is withdrawn too, so that one on a bad sector gets replaced.
+fn withdraw_if_failed(shared: &Shared, held: Held, checked: Result<Option<()>, ArchiveError>) {
+    let (fault, reason) = match checked {
         Ok(Some(())) | Err(ArchiveError::UpgradeNeeded(_)) => return,
-        Ok(None) => "its file has been removed or replaced".to_owned(),
-        Err(error) => VerifyError::from(error).to_string(),
+        Ok(None) => (Fault::Damaged, "its file has been removed or replaced".to_owned()),
+        Err(error) => (Fault::of(&error), VerifyError::from(error).to_string()),
     };
-    if shared.store.mark_damaged(held) {
-        shared.reports.record(&Damage::new(&shared.own, held.name, &reason));
+    if shared.store.withdraw(held, fault) {
+        match fault {
+            Fault::Damaged => shared.reports.record(&Damage::new(&shared.own, held.name, &reason)),
+            Fault::Unreadable => tracing::warn!(name = %held.name, reason, "cannot read a segment; check the disk"),
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The peer's QUIC server. Every request is authorised against the current membership.
 
 use std::collections::{HashMap, VecDeque};
+use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
@@ -245,8 +246,14 @@ async fn send_range(
     while start < end {
         let (file, left) = (Arc::clone(&file), usize::try_from(end.saturating_sub(start)));
         let mut chunk = vec![0; left.map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES))];
-        let Ok(Ok(chunk)) = spawn_blocking(move || file.read_exact_at(&mut chunk, start).map(|()| chunk)).await else {
+        let read = spawn_blocking(move || file.read_exact_at(&mut chunk, start).map(|()| chunk)).await;
+        let is_truncated = matches!(&read, Ok(Err(error)) if error.kind() == ErrorKind::UnexpectedEof);
+        let Ok(Ok(chunk)) = read else {
             shared.repairs.request_check(name.first);
+            if !is_truncated {
+                // If the stream just ended, the reader would report a damaged copy.
+                let _already_closed = send.reset(VarInt::from_u32(0));
+            }
             break;
         };
         send_chunk(send, chunk).await?;

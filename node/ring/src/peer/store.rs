@@ -1,7 +1,9 @@
 //! The segments on a peer's disk, and the room for more.
 //!
-//! The peer has at most one copy of each segment. A damaged one is neither served nor listed, but it stays on disk
-//! until a sound one replaces it or three other peers have one. Uploads in progress count towards the size limit.
+//! The peer has at most one copy of each segment. A damaged or unreadable one is neither served nor listed, but it
+//! stays on disk until a sound one replaces it or three other peers have one.
+//!
+//! Uploads in progress count towards the size limit.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -11,10 +13,11 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quipu_archive::{Archive, ArchiveError, Segment, SegmentLength, SegmentName, directory_backend, sync_directory};
+use quipu_archive::{Archive, ArchiveError, Segment, SegmentLength, SegmentName, directory_backend};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::atomic_file::sync_dir_if_possible;
 use tempfile::TempDir;
 
 use super::PeerError;
@@ -67,7 +70,25 @@ struct Progress {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StoredCopy {
     pub(super) held: Held,
-    pub(super) is_damaged: bool,
+    pub(super) fault: Option<Fault>,
+}
+
+/// Why a copy is not served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// The file is missing, or has wrong contents.
+    Damaged,
+    /// Reading the file failed, which says nothing about its contents.
+    Unreadable,
+}
+
+impl Fault {
+    pub(super) const fn of(error: &ArchiveError) -> Self {
+        match error {
+            ArchiveError::Damaged(_) => Self::Damaged,
+            _ => Self::Unreadable,
+        }
+    }
 }
 
 /// An upload in progress. Dropping it removes the file, unless that has been committed.
@@ -103,12 +124,13 @@ impl Store {
                 continue;
             };
             let opened = Segment::open(&store.archive, name).inspect_err(|error| {
-                tracing::warn!(%name, %error, "a segment is damaged, and waits for a sound copy");
+                tracing::warn!(%name, %error, "cannot use a segment; it waits for a sound copy");
             });
+            let fault = opened.as_ref().err().map_or(Fault::Damaged, Fault::of);
             let held = opened.ok().flatten().as_ref().map(Held::of);
             let (bytes, checksum) = (file.bytes, Hash::from_bytes([0; 32]));
             let copy = StoredCopy {
-                is_damaged: held.is_none(),
+                fault: held.is_none().then_some(fault),
                 held: held.unwrap_or(Held { name, bytes, checksum }),
             };
             // A crash can leave a shorter version beside the one that replaces it.
@@ -125,13 +147,15 @@ impl Store {
 
     /// The sound copy of the segment that starts at `first`.
     pub(super) fn held(&self, first: Height) -> Option<Held> {
-        self.get(first).filter(|copy| !copy.is_damaged).map(|copy| copy.held)
+        self.get(first)
+            .filter(|copy| copy.fault.is_none())
+            .map(|copy| copy.held)
     }
 
     /// A page of the sound copies from `from` on.
     pub(super) fn inventory(&self, from: Height) -> Vec<Held> {
         let state = self.state.lock();
-        let sound = state.copies.range(from..).filter(|(_, copy)| !copy.is_damaged);
+        let sound = state.copies.range(from..).filter(|(_, copy)| copy.fault.is_none());
         sound.map(|(_, copy)| copy.held).take(INVENTORY_PAGE).collect()
     }
 
@@ -143,14 +167,9 @@ impl Store {
     /// The number of sound copies, and that of damaged ones.
     pub(super) fn counts(&self) -> (u64, u64) {
         let state = self.state.lock();
-        let count = |is_damaged| {
-            state
-                .copies
-                .values()
-                .filter(|copy| copy.is_damaged == is_damaged)
-                .count()
-        };
-        let [sound, damaged] = [false, true].map(|is_damaged| u64::try_from(count(is_damaged)).unwrap_or(u64::MAX));
+        let count = |fault| state.copies.values().filter(|copy| copy.fault == fault).count();
+        let [sound, damaged] =
+            [None, Some(Fault::Damaged)].map(|fault| u64::try_from(count(fault)).unwrap_or(u64::MAX));
         (sound, damaged)
     }
 
@@ -185,25 +204,31 @@ impl Store {
         Ok(Segment::open(&self.archive, held.name)?.filter(|segment| Held::of(segment) == held))
     }
 
-    /// Stops serving a copy. Returns false if it has been replaced meanwhile.
-    pub(super) fn mark_damaged(&self, held: Held) -> bool {
+    /// Stops serving a copy. Returns false if it has been replaced, or was known to have this fault or damage.
+    pub(super) fn withdraw(&self, held: Held, fault: Fault) -> bool {
         let mut state = self.state.lock();
-        let copy = state.copies.get_mut(&held.name.first).filter(|copy| copy.held == held);
-        copy.map(|copy| copy.is_damaged = true).is_some()
+        let copy = state.copies.get_mut(&held.name.first);
+        copy.filter(|copy| copy.held == held && copy.fault != Some(Fault::Damaged))
+            .is_some_and(|copy| copy.fault.replace(fault) != Some(fault))
     }
 
-    /// Serves a copy again that was taken for damaged, if it passes `check` now. The failure may have been transient.
-    pub(super) fn retry_damaged(&self, held: Held, check: impl FnOnce(Segment) -> Result<(), ArchiveError>) {
-        let Ok(Some(segment)) = Segment::open(&self.archive, held.name) else {
-            return;
+    /// Serves a withdrawn copy again if it passes `check` now. Returns `None` if the file is gone or has another size.
+    pub(super) fn reinstate(
+        &self,
+        held: Held,
+        check: impl FnOnce(Segment) -> Result<(), ArchiveError>,
+    ) -> Result<Option<()>, ArchiveError> {
+        let opened = Segment::open(&self.archive, held.name)?;
+        let Some(segment) = opened.filter(|segment| segment.bytes() == held.bytes) else {
+            return Ok(None);
         };
         let sound = Held::of(&segment);
-        if sound.bytes == held.bytes && check(segment).is_ok() {
-            let mut state = self.state.lock();
-            if let Some(copy) = state.copies.get_mut(&held.name.first).filter(|copy| copy.held == held) {
-                (copy.held, copy.is_damaged) = (sound, false);
-            }
+        check(segment)?;
+        let mut state = self.state.lock();
+        if let Some(copy) = state.copies.get_mut(&held.name.first).filter(|copy| copy.held == held) {
+            (copy.held, copy.fault) = (sound, None);
         }
+        Ok(Some(()))
     }
 
     /// Deletes a copy, unless it has been replaced meanwhile.
@@ -232,8 +257,10 @@ impl Store {
     /// last.
     fn wants(&self, name: SegmentName) -> Result<bool, Refusal> {
         match self.get(name.first) {
-            Some(copy) if copy.held.name >= name && !copy.is_damaged => Ok(false),
-            Some(copy) if copy.held.name > name => Err(Refusal::Failed("it has a longer, damaged copy".to_owned())),
+            Some(copy) if copy.held.name >= name && copy.fault.is_none() => Ok(false),
+            Some(copy) if copy.held.name > name => Err(Refusal::Failed(
+                "it has a longer copy that is damaged or unreadable".to_owned(),
+            )),
             _ => Ok(true),
         }
     }
@@ -315,11 +342,8 @@ impl Upload<'_> {
         }
         let commit = || {
             fs::rename(self.path(), self.store.dir.join(self.name.to_string()))?;
-            sync_directory(&self.store.dir)?;
-            let copy = StoredCopy {
-                held,
-                is_damaged: false,
-            };
+            sync_dir_if_possible(&self.store.dir)?;
+            let copy = StoredCopy { held, fault: None };
             self.store
                 .replace(&mut self.store.state.lock(), self.name.first, Some(copy))
         };
@@ -373,6 +397,23 @@ mod tests {
         assert_eq!(slow[0].reserve(1), Err(Refusal::Full { needed: 1, free: 0 }));
         drop(node);
         assert_eq!(store.free_bytes(), 1000);
+    }
+
+    #[test]
+    fn an_unreadable_copy_is_not_served_and_counts_as_damaged_only_once_it_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = PeerDirectory::open(dir.path(), NETWORK).unwrap();
+        let path = directory.segments().join(name(0, 9).to_string());
+        fs::create_dir(&path).unwrap();
+        let store = open(&directory);
+        let held = store.get(Height::ZERO).unwrap().held;
+        let finds_new_fault = || store.withdraw(held, Fault::of(&store.reinstate(held, |_| Ok(())).unwrap_err()));
+        assert_eq!((finds_new_fault(), store.counts()), (false, (0, 0)));
+        assert_eq!(store.wants(held.name), Ok(true));
+        fs::remove_dir(&path).unwrap();
+        fs::write(&path, "damaged").unwrap();
+        assert_eq!((finds_new_fault(), store.counts()), (true, (0, 1)));
+        assert!(!finds_new_fault());
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::NetworkId;
+use quipu_ledger::atomic_file::sync_dir_if_possible;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::transaction::SignedTransaction;
@@ -53,8 +54,7 @@ impl SignedFileWriter {
             .parent()
             .filter(|dir| !dir.as_os_str().is_empty())
             .unwrap_or(Path::new("."));
-        let synced = File::open(dir).and_then(|dir| dir.sync_all());
-        synced.map_err(|error| CliError::file(dir, "sync", &error))?;
+        sync_dir_if_possible(dir).map_err(|error| CliError::file(dir, "sync", &error))?;
         Ok(writer)
     }
 
