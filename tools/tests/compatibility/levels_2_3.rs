@@ -66,6 +66,7 @@ fn intent_files_receipts_and_shard_proofs_verify(fixture: &Fixture) {
 
 /// One test covers all of it, because the ledgers and peers of a fixture have fixed addresses.
 fn nodes_and_peers_continue(fixture: &Fixture) {
+    open_tables_and_backup_settings(fixture);
     let _addresses = fixture.lock_addresses();
     let peers = [1, 2, 3].map(|index| start_peer(fixture, index));
     let nodes = LEDGERS.map(|ledger| daemon::start(&fixture.path(ledger), "node1"));
@@ -81,6 +82,8 @@ fn nodes_and_peers_continue(fixture: &Fixture) {
     }
     fixture.replay("content");
     finish_intent(fixture);
+    let resumed = fixture.run("tx import rows.csv --key id --save rows.journal --resume");
+    assert_eq!(resumed["already"], "1");
     assert_eq!(fixture.run("get key-20 --proof")["value"], "again");
     fixture.run("tx put key-20 today --if-value again");
     if quipu_testkit::by_tier(false, true) {
@@ -101,6 +104,25 @@ fn nodes_and_peers_continue(fixture: &Fixture) {
         let report = fixture.run(&format!("verify {first}/node1 --genesis {first}/genesis.toml {linked}"));
         assert_eq!(report["intents"]["open"], json!([]), "{first}");
     }
+}
+
+/// Adds the files that `journal-settings-tables.sh` describes, and uses those that need no running node.
+fn open_tables_and_backup_settings(fixture: &Fixture) {
+    let archive = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/compatibility/fixtures/journal-settings-tables.tar.gz"
+    );
+    crate::run::said(
+        std::process::Command::new("tar")
+            .args(["-xzf", archive])
+            .current_dir(fixture.dir()),
+    )
+    .expect(0);
+    let continued = fixture.run("export net/shard1/node1 --format parquet --out tables");
+    assert_eq!([&continued["added_blocks"], &continued["restored_files"]], ["0", "0"]);
+    fixture.run("backup restore backup spare --genesis west/genesis.toml --address 127.0.0.1:4700");
+    let config = std::fs::read_to_string(fixture.path("spare/node.toml")).unwrap();
+    assert!(config.contains("engine = \"paxos\""), "{config}");
 }
 
 /// The address that `levels-2-3.sh` gave the peer, and that its neighbours have stored.

@@ -14,6 +14,7 @@ use hex::FromHex;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::SecretKey;
+use quipu_ledger::atomic_file::sync_dir_if_possible;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
@@ -124,8 +125,7 @@ impl Journal {
                 (&file).write_all(format!("{MAGIC} 1 {shard} {}\n", subject.digest).as_bytes())?;
             }
             file.sync_data()?;
-            let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-            File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+            sync_dir_if_possible(path.parent().unwrap_or(Path::new(".")))
         };
         prepare().map_err(write_error)?;
         Ok(Self {
