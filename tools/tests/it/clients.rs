@@ -217,31 +217,6 @@ fn clients_route_keys_while_shards_are_added_and_removed() {
     });
 }
 
-#[test]
-#[ignore = "full tier: moves buckets and restarts a shard"]
-fn clients_route_past_a_shard_that_was_restored() {
-    let (network, key) = crate::linked::one_network::with_a_restored_shard();
-    let project = Project::new(&network);
-    if python_is_there() {
-        let script =
-            format!("import quipu.shards; print(quipu.shards.Shards(quipu.Client('$URL')).get('{key}')['value'])");
-        assert_eq!(
-            project.run(&format!("cd \"$CHECKOUT/{PYTHON}\"; python3 -B -c \"{script}\"")),
-            "first\n"
-        );
-    }
-    if node_js_is_there(TYPESCRIPT) {
-        compile_client();
-        let read = format!("new q.Shards(new q.Client('$URL')).get('{key}')");
-        let script = format!("import('quipu-client').then((q) => {read}).then((it) => console.log(it.value))");
-        let folder = packages::TYPESCRIPT;
-        assert_eq!(
-            project.run(&format!("cd \"$CHECKOUT/{folder}\"; node -e \"{script}\"")),
-            "first\n"
-        );
-    }
-}
-
 /// Stored keys and planned rings, as the ledger computes them.
 fn shard_vectors() -> Value {
     let hash = |seed: u8| Hash::of(Context::Bucket, &[&[seed]]);
@@ -259,4 +234,33 @@ fn shard_vectors() -> Value {
         json!({"ledgers": names(&ring.ledgers), "owners": names(&ring.owners()), "first": first})
     });
     json!({"keys": keys.collect::<Vec<_>>(), "rings": rings})
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier: moves buckets and restarts a shard"]
+    fn clients_route_past_a_shard_that_was_restored() {
+        let (network, key) = crate::linked::one_network::with_a_restored_shard();
+        let project = Project::new(&network);
+        if python_is_there() {
+            let script =
+                format!("import quipu.shards; print(quipu.shards.Shards(quipu.Client('$URL')).get('{key}')['value'])");
+            assert_eq!(
+                project.run(&format!("cd \"$CHECKOUT/{PYTHON}\"; python3 -B -c \"{script}\"")),
+                "first\n"
+            );
+        }
+        if node_js_is_there(TYPESCRIPT) {
+            compile_client();
+            let read = format!("new q.Shards(new q.Client('$URL')).get('{key}')");
+            let script = format!("import('quipu-client').then((q) => {read}).then((it) => console.log(it.value))");
+            let folder = packages::TYPESCRIPT;
+            assert_eq!(
+                project.run(&format!("cd \"$CHECKOUT/{folder}\"; node -e \"{script}\"")),
+                "first\n"
+            );
+        }
+    }
 }

@@ -106,18 +106,23 @@ fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
     assert_eq!(send(&writer, conditions.clone()), "applied");
 }
 
-#[test]
-#[ignore = "full tier: moves all buckets of a shard"]
-fn a_reader_moves_more_than_its_allowance_between_shards() {
-    let network = Network::none();
-    network.ok("network up --shards 2 --nodes 1 --detach");
-    network.ok("key generate reader.key");
-    for shard in ["shard1", "shard2"] {
-        network.ok(&format!("member add reader reader.key --network {shard}"));
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier: moves all buckets of a shard"]
+    fn a_reader_moves_more_than_its_allowance_between_shards() {
+        let network = Network::none();
+        network.ok("network up --shards 2 --nodes 1 --detach");
+        network.ok("key generate reader.key");
+        for shard in ["shard1", "shard2"] {
+            network.ok(&format!("member add reader reader.key --network {shard}"));
+        }
+        let row = |number| format!("key{number},{}\n", "x".repeat(100_000));
+        let rows = String::from_iter((0..100).map(row));
+        std::fs::write(network.path("large.csv"), format!("id,text\n{rows}")).unwrap();
+        network.ok("tx import large.csv --key id");
+        network
+            .ok("shard remove shard2 --key reader.key --ledger-key shard1=reader.key --ledger-key shard2=reader.key");
     }
-    let row = |number| format!("key{number},{}\n", "x".repeat(100_000));
-    let rows = String::from_iter((0..100).map(row));
-    std::fs::write(network.path("large.csv"), format!("id,text\n{rows}")).unwrap();
-    network.ok("tx import large.csv --key id");
-    network.ok("shard remove shard2 --key reader.key --ledger-key shard1=reader.key --ledger-key shard2=reader.key");
 }

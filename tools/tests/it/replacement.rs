@@ -80,27 +80,32 @@ fn network_up_starts_a_replacement_instead_of_the_old_node() {
     network.ok("verify node1 --genesis genesis.toml");
 }
 
-#[test]
-#[ignore = "full tier: restarts a network several times"]
-fn network_up_finds_changes_that_were_made_elsewhere_and_leaves_nodes_that_are_run_by_hand() {
-    let network = archiving_network(3);
-    let (address, operations) = (free_address(), free_address());
-    let init = format!("init --dir spare --name spare --address {address} --operations {operations} --settings node1");
-    daemon::daemon(network.dir(), &words(&init)).expect(0);
-    let by_hand = daemon::start(network.dir(), "spare");
-    let remote = "--network genesis.toml --key client.key --administrator administrator.key";
-    network.ok(&format!("node replace node1 spare/node.pub.toml {remote}"));
-    network.ok(&format!("node promote spare {remote}"));
-    network.ok("network down");
-    assert_eq!(up(&network), ["node2 2 paxos", "node3 3 paxos", "spare 4 paxos"]);
-    by_hand.stop();
-    up(&network);
+mod full_tier {
+    use super::*;
 
-    network.ok("node remove node2 node3");
-    network.down();
-    fs::remove_dir_all(network.path("node2")).unwrap();
-    assert_eq!(up(&network), ["spare 4 paxos"]);
-    network.down();
-    let height = |source| network.ok(&format!("archive create {source} --to archive"))["source_height"].clone();
-    assert_eq!(height("."), height("spare"));
+    #[test]
+    #[ignore = "full tier: restarts a network several times"]
+    fn network_up_finds_changes_that_were_made_elsewhere_and_leaves_nodes_that_are_run_by_hand() {
+        let network = archiving_network(3);
+        let (address, operations) = (free_address(), free_address());
+        let init =
+            format!("init --dir spare --name spare --address {address} --operations {operations} --settings node1");
+        daemon::daemon(network.dir(), &words(&init)).expect(0);
+        let by_hand = daemon::start(network.dir(), "spare");
+        let remote = "--network genesis.toml --key client.key --administrator administrator.key";
+        network.ok(&format!("node replace node1 spare/node.pub.toml {remote}"));
+        network.ok(&format!("node promote spare {remote}"));
+        network.ok("network down");
+        assert_eq!(up(&network), ["node2 2 paxos", "node3 3 paxos", "spare 4 paxos"]);
+        by_hand.stop();
+        up(&network);
+
+        network.ok("node remove node2 node3");
+        network.down();
+        fs::remove_dir_all(network.path("node2")).unwrap();
+        assert_eq!(up(&network), ["spare 4 paxos"]);
+        network.down();
+        let height = |source| network.ok(&format!("archive create {source} --to archive"))["source_height"].clone();
+        assert_eq!(height("."), height("spare"));
+    }
 }

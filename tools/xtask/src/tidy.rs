@@ -4,6 +4,7 @@
 
 mod dependencies;
 mod features;
+mod full_tier;
 mod layers;
 mod machine_paths;
 mod views;
@@ -21,6 +22,7 @@ const CHECKS: &[Check] = &[
     dependencies::check,
     layers::check,
     views::check,
+    full_tier::check,
 ];
 
 /// Runs every check and prints the problems. Fails if there are any.

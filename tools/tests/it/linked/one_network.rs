@@ -121,74 +121,6 @@ fn governance_reaches_every_shard_or_says_that_it_has_not() {
 }
 
 #[test]
-#[ignore = "full tier: waits for a shard that is down"]
-fn with_the_first_shard_down_the_other_serves_and_a_revocation_is_resumed() {
-    let net = two_shards("");
-    let (near, far) = (key(&net, "shard1", "shard1"), key(&net, "shard2", "shard2"));
-    net.ok("key generate clerk.key");
-    net.ok("member add clerk clerk.key --role writer");
-    net.ok("namespace add notes --writers everyone");
-    stop(&net, "shard1");
-
-    fs::write(
-        net.path("put.json"),
-        json!([{"op": "put", "key": far, "value": "1"}]).to_string(),
-    )
-    .unwrap();
-    net.ok("tx apply put.json");
-    assert_eq!(net.ok(&format!("history {far}"))["entries"][0]["value"], "1");
-    // The second shard has a namespace of this name too, but with other keys.
-    net.run("get note --namespace notes --timeout 1s").expect(5);
-    assert_eq!(
-        net.run(&format!("shard list {SHORT}")).expect(5).json()["missing_shards"],
-        json!(["shard1"])
-    );
-
-    let (code, message) = net.run(&format!("member revoke clerk {SHORT}")).expect(5).error();
-    assert_eq!(code, "partial_change");
-    assert_has(&message, "only for shard2\n  shard shard1");
-    start(&net, "shard1");
-    assert_has(
-        &net.run("doctor shard2/node1").expect(1).out,
-        "member clerk: absent on shard2",
-    );
-    net.ok("member revoke clerk --network shard2");
-    net.run(&format!("tx put {near} 1 --key clerk.key")).expect(6);
-}
-
-#[test]
-#[ignore = "full tier: moves buckets twice"]
-fn a_new_shard_inherits_what_is_current() {
-    let net = two_shards("--engine paxos");
-    start(&net, "south");
-    for line in [
-        "key generate clerk.key",
-        "key generate admin.key",
-        "member add clerk clerk.key --role writer",
-        "namespace add notary --policy write-once --writers member:clerk",
-        "shard init --namespace notary",
-        "parameter set max_lifetime 7min",
-        "organisation rotate development admin.key",
-        "member revoke client --administrator admin.key --key clerk.key",
-    ] {
-        net.ok(line);
-    }
-    let options = "--namespace notary --key clerk.key --administrator admin.key";
-    let added = net.run_text(&format!("shard add {options}")).expect(0).err;
-    assert!(!added.contains("differ"), "{added}");
-    assert_has(&added, "namespace 'default' has other shards");
-    // This ledger was founded before the changes, and its node runs Raft.
-    let added = net
-        .run_text(&format!("shard add south {options} --administrator administrator.key"))
-        .expect(0)
-        .err;
-    assert_has(&added, "engine: paxos on shard1, shard2, shard3; raft on south");
-    for shard in ["shard3", "south"] {
-        assert_eq!(settings(&net, shard), settings(&net, "shard1"));
-    }
-}
-
-#[test]
 fn a_write_during_the_init_waits_and_does_not_block_it() {
     let net = ledgers(&["shard1", "shard2", "south"]);
     start(&net, "shard1");
@@ -218,57 +150,6 @@ fn approve_south(net: &Network, dir: &str) {
     }
 }
 
-#[test]
-#[ignore = "full tier: makes many changes on three ledgers"]
-fn a_revocation_reaches_a_shard_that_was_being_added_and_one_that_was_removed() {
-    let net = two_shards("");
-    start(&net, "south");
-    net.ok("key generate clerk.key");
-    net.ok("member add clerk clerk.key --role writer");
-    let written = net.ok("shard add south --sign requests");
-    net.ok("member revoke clerk");
-    for request in written["requests"].as_array().unwrap() {
-        send(&net, request);
-    }
-    assert_has(&net.run("shard move").expect(1).error().1, "but not on shard south");
-    net.ok("member revoke clerk");
-    net.ok("shard remove south");
-
-    // The command is resumed although the first shard refuses its key.
-    net.ok("member revoke client --network shard1 --this-shard");
-    net.ok("member revoke client");
-    for shard in ["shard2", "south"] {
-        net.run(&format!("member list --network {shard}")).expect(6);
-    }
-}
-
-#[test]
-#[ignore = "full tier: makes many changes on three ledgers"]
-fn the_shards_of_another_namespace_are_changed_and_compared_too() {
-    let net = two_shards("");
-    start(&net, "south");
-    for line in [
-        "namespace add orders --writers organisation:development",
-        "namespace add orders --writers organisation:development --network south",
-        "shard init south --namespace orders --network shard2",
-        "key generate clerk.key",
-        "key generate bank.key",
-        "genesis organisation bank --administrator bank.key --out bank.toml",
-        "organisation add bank.toml",
-        "member add clerk clerk.key --organisation bank --network south --this-shard",
-    ] {
-        net.ok(line);
-    }
-    assert_eq!(
-        net.run("member add clerk clerk.key").expect(1).error().0,
-        "partial_change"
-    );
-    assert_has(
-        &net.run("doctor .").expect(1).out,
-        "clerk to write in orders: absent on south",
-    );
-}
-
 /// Takes the first step of a move from the first shard to `target`, for the bucket of `key`.
 async fn freeze(shards: Shards, target: NetworkId, key: &str) {
     let (source, namespace) = (shards.ledgers().first(), shards.namespace().clone());
@@ -291,36 +172,6 @@ async fn freeze(shards: Shards, target: NetworkId, key: &str) {
         .apply(&step.operations(source.network(), &|_| None))
         .await
         .unwrap();
-}
-
-#[test]
-#[ignore = "full tier: waits for a shard that is down"]
-fn an_addition_whose_shard_is_lost_is_cancelled_and_its_keys_stay_readable() {
-    let net = two_shards("");
-    let key = key(&net, "shard1", "south");
-    approve_south(&net, "first");
-    stop(&net, "south");
-    assert_eq!(net.ok(&format!("tx put {key} kept"))["shard"], "shard1");
-    let history = net.ok(&format!("history {key} {SHORT}"));
-    assert_eq!(
-        (&history["entries"][0]["value"], &history["missing_shards"]),
-        (&json!("kept"), &json!(["south"]))
-    );
-    assert_eq!(net.ok(&format!("shard remove south {SHORT}"))["epoch"], "3");
-
-    // The second time, it is lost in the middle of a move.
-    approve_south(&net, "second");
-    let runtime = quipu_client::transport::runtime().unwrap();
-    runtime.block_on(async { freeze(super::shards::connect(&net).await, id(&net, "south"), &key).await });
-    stop(&net, "south");
-    assert_has(
-        &net.run(&format!("shard remove south {SHORT}")).expect(5).error().1,
-        "1 buckets",
-    );
-    assert_eq!(net.ok(&format!("get {key}"))["value"], "kept");
-    start(&net, "south");
-    net.ok("shard remove south");
-    assert_eq!(net.ok(&format!("tx put {key} back --if-value kept"))["shard"], "shard1");
 }
 
 /// A network whose first shard is a copy from before it handed the returned key's bucket to `south`, where the key has
@@ -348,22 +199,175 @@ pub(crate) fn with_a_restored_shard() -> (Network, String) {
     (net, key)
 }
 
-#[test]
-#[ignore = "full tier: moves buckets and restarts a shard"]
-fn a_restored_shard_gets_no_request_for_the_buckets_that_it_has_handed_over() {
-    let (net, key) = with_a_restored_shard();
-    let put = format!("tx put {key} second --if-absent");
-    assert_eq!(net.run(&put).expect(6).error().0, "requirement_failed");
-    assert_eq!(net.ok("scan")["entries"][0]["value"], "first");
-    fs::write(net.path("row.csv"), format!("id\n{key}\n")).unwrap();
-    net.ok("tx import row.csv --key id --value id");
-    assert_eq!(net.ok(&format!("get {key} --network south"))["value"], key);
-    assert_has(&net.run("doctor .").expect(1).out, "served by both shard1 and south");
-    stop(&net, "south");
-    net.run(&format!("{put} {SHORT}")).expect(5);
-    start(&net, "south");
-    for line in ["shard add south", "shard remove south", "shard move"] {
-        assert_eq!(net.run(line).expect(1).error().0, "rolled_back");
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier: waits for a shard that is down"]
+    fn with_the_first_shard_down_the_other_serves_and_a_revocation_is_resumed() {
+        let net = two_shards("");
+        let (near, far) = (key(&net, "shard1", "shard1"), key(&net, "shard2", "shard2"));
+        net.ok("key generate clerk.key");
+        net.ok("member add clerk clerk.key --role writer");
+        net.ok("namespace add notes --writers everyone");
+        stop(&net, "shard1");
+
+        fs::write(
+            net.path("put.json"),
+            json!([{"op": "put", "key": far, "value": "1"}]).to_string(),
+        )
+        .unwrap();
+        net.ok("tx apply put.json");
+        assert_eq!(net.ok(&format!("history {far}"))["entries"][0]["value"], "1");
+        // The second shard has a namespace of this name too, but with other keys.
+        net.run("get note --namespace notes --timeout 1s").expect(5);
+        assert_eq!(
+            net.run(&format!("shard list {SHORT}")).expect(5).json()["missing_shards"],
+            json!(["shard1"])
+        );
+
+        let (code, message) = net.run(&format!("member revoke clerk {SHORT}")).expect(5).error();
+        assert_eq!(code, "partial_change");
+        assert_has(&message, "only for shard2\n  shard shard1");
+        start(&net, "shard1");
+        assert_has(
+            &net.run("doctor shard2/node1").expect(1).out,
+            "member clerk: absent on shard2",
+        );
+        net.ok("member revoke clerk --network shard2");
+        net.run(&format!("tx put {near} 1 --key clerk.key")).expect(6);
     }
-    net.run(&put).expect(6);
+
+    #[test]
+    #[ignore = "full tier: moves buckets twice"]
+    fn a_new_shard_inherits_what_is_current() {
+        let net = two_shards("--engine paxos");
+        start(&net, "south");
+        for line in [
+            "key generate clerk.key",
+            "key generate admin.key",
+            "member add clerk clerk.key --role writer",
+            "namespace add notary --policy write-once --writers member:clerk",
+            "shard init --namespace notary",
+            "parameter set max_lifetime 7min",
+            "organisation rotate development admin.key",
+            "member revoke client --administrator admin.key --key clerk.key",
+        ] {
+            net.ok(line);
+        }
+        let options = "--namespace notary --key clerk.key --administrator admin.key";
+        let added = net.run_text(&format!("shard add {options}")).expect(0).err;
+        assert!(!added.contains("differ"), "{added}");
+        assert_has(&added, "namespace 'default' has other shards");
+        // This ledger was founded before the changes, and its node runs Raft.
+        let added = net
+            .run_text(&format!("shard add south {options} --administrator administrator.key"))
+            .expect(0)
+            .err;
+        assert_has(&added, "engine: paxos on shard1, shard2, shard3; raft on south");
+        for shard in ["shard3", "south"] {
+            assert_eq!(settings(&net, shard), settings(&net, "shard1"));
+        }
+    }
+
+    #[test]
+    #[ignore = "full tier: makes many changes on three ledgers"]
+    fn a_revocation_reaches_a_shard_that_was_being_added_and_one_that_was_removed() {
+        let net = two_shards("");
+        start(&net, "south");
+        net.ok("key generate clerk.key");
+        net.ok("member add clerk clerk.key --role writer");
+        let written = net.ok("shard add south --sign requests");
+        net.ok("member revoke clerk");
+        for request in written["requests"].as_array().unwrap() {
+            send(&net, request);
+        }
+        assert_has(&net.run("shard move").expect(1).error().1, "but not on shard south");
+        net.ok("member revoke clerk");
+        net.ok("shard remove south");
+
+        // The command is resumed although the first shard refuses its key.
+        net.ok("member revoke client --network shard1 --this-shard");
+        net.ok("member revoke client");
+        for shard in ["shard2", "south"] {
+            net.run(&format!("member list --network {shard}")).expect(6);
+        }
+    }
+
+    #[test]
+    #[ignore = "full tier: makes many changes on three ledgers"]
+    fn the_shards_of_another_namespace_are_changed_and_compared_too() {
+        let net = two_shards("");
+        start(&net, "south");
+        for line in [
+            "namespace add orders --writers organisation:development",
+            "namespace add orders --writers organisation:development --network south",
+            "shard init south --namespace orders --network shard2",
+            "key generate clerk.key",
+            "key generate bank.key",
+            "genesis organisation bank --administrator bank.key --out bank.toml",
+            "organisation add bank.toml",
+            "member add clerk clerk.key --organisation bank --network south --this-shard",
+        ] {
+            net.ok(line);
+        }
+        assert_eq!(
+            net.run("member add clerk clerk.key").expect(1).error().0,
+            "partial_change"
+        );
+        assert_has(
+            &net.run("doctor .").expect(1).out,
+            "clerk to write in orders: absent on south",
+        );
+    }
+
+    #[test]
+    #[ignore = "full tier: waits for a shard that is down"]
+    fn an_addition_whose_shard_is_lost_is_cancelled_and_its_keys_stay_readable() {
+        let net = two_shards("");
+        let key = key(&net, "shard1", "south");
+        approve_south(&net, "first");
+        stop(&net, "south");
+        assert_eq!(net.ok(&format!("tx put {key} kept"))["shard"], "shard1");
+        let history = net.ok(&format!("history {key} {SHORT}"));
+        assert_eq!(
+            (&history["entries"][0]["value"], &history["missing_shards"]),
+            (&json!("kept"), &json!(["south"]))
+        );
+        assert_eq!(net.ok(&format!("shard remove south {SHORT}"))["epoch"], "3");
+
+        // The second time, it is lost in the middle of a move.
+        approve_south(&net, "second");
+        let runtime = quipu_client::transport::runtime().unwrap();
+        runtime.block_on(async { freeze(crate::linked::shards::connect(&net).await, id(&net, "south"), &key).await });
+        stop(&net, "south");
+        assert_has(
+            &net.run(&format!("shard remove south {SHORT}")).expect(5).error().1,
+            "1 buckets",
+        );
+        assert_eq!(net.ok(&format!("get {key}"))["value"], "kept");
+        start(&net, "south");
+        net.ok("shard remove south");
+        assert_eq!(net.ok(&format!("tx put {key} back --if-value kept"))["shard"], "shard1");
+    }
+
+    #[test]
+    #[ignore = "full tier: moves buckets and restarts a shard"]
+    fn a_restored_shard_gets_no_request_for_the_buckets_that_it_has_handed_over() {
+        let (net, key) = with_a_restored_shard();
+        let put = format!("tx put {key} second --if-absent");
+        assert_eq!(net.run(&put).expect(6).error().0, "requirement_failed");
+        assert_eq!(net.ok("scan")["entries"][0]["value"], "first");
+        fs::write(net.path("row.csv"), format!("id\n{key}\n")).unwrap();
+        net.ok("tx import row.csv --key id --value id");
+        assert_eq!(net.ok(&format!("get {key} --network south"))["value"], key);
+        assert_has(&net.run("doctor .").expect(1).out, "served by both shard1 and south");
+        stop(&net, "south");
+        net.run(&format!("{put} {SHORT}")).expect(5);
+        start(&net, "south");
+        for line in ["shard add south", "shard remove south", "shard move"] {
+            assert_eq!(net.run(line).expect(1).error().0, "rolled_back");
+        }
+        net.run(&put).expect(6);
+    }
 }
