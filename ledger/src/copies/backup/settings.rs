@@ -8,7 +8,7 @@ use std::path::Path;
 use quipu_crypto::hash::{Context, Hash};
 
 use super::{BackupError, FileMismatch, io_error_at};
-use crate::storage::atomic_file::{self, WriteOptions};
+use crate::storage::atomic_file::{self, SyncMode, WriteOptions};
 
 /// The file name of the settings in a backup directory.
 pub const SETTINGS_FILE: &str = "settings.toml";
@@ -21,7 +21,12 @@ const MAX_SETTINGS_BYTES: u64 = 1024 * 1024;
 /// If the file cannot be written.
 pub fn write_settings(dir: &Path, text: &str) -> Result<(), BackupError> {
     let (path, content) = (dir.join(SETTINGS_FILE), format!("{}\n{text}", checksum_line(text)));
-    atomic_file::write(&path, content.as_bytes(), WriteOptions::default()).map_err(io_error_at(&path))
+    // The directory is synced with the manifest, if its file system allows that.
+    let options = WriteOptions {
+        durability: SyncMode::Contents,
+        ..WriteOptions::default()
+    };
+    atomic_file::write(&path, content.as_bytes(), options).map_err(io_error_at(&path))
 }
 
 /// The settings of the backup in `dir`, if it has any.
