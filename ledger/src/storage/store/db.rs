@@ -12,6 +12,7 @@ pub(crate) mod stats;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use rocksdb::checkpoint::Checkpoint;
@@ -49,7 +50,7 @@ pub(super) enum Durability {
 
 /// An open database.
 pub(crate) struct Database {
-    db: DB,
+    db: Arc<DB>,
     dir: PathBuf,
     writable: bool,
     /// The sequence that samples which of execution's reads fill the block cache.
@@ -111,7 +112,7 @@ impl Database {
         };
         let db = opened.map_err(|error| classify_open_error(dir, mode, &error))?;
         Ok(Self {
-            db,
+            db: Arc::new(db),
             dir: dir.to_owned(),
             writable: matches!(mode, OpenMode::Create | OpenMode::Write),
             cache_sampler: AtomicU32::new(0),
@@ -137,9 +138,7 @@ impl Database {
 
     /// The handle of a column family.
     pub(super) fn family(&self, family: Family) -> Result<&ColumnFamily, StoreError> {
-        self.db
-            .cf_handle(family.name())
-            .ok_or_else(|| StoreError::Database(format!("the column family {} is missing", family.name())))
+        handle(&self.db, family)
     }
 
     /// An integer property of a column family, or 0 if RocksDB does not report it.
@@ -324,19 +323,19 @@ impl Database {
         if !self.writable {
             return Err(StoreError::ReadOnly);
         }
-        self.overlay.append(records);
+        let bytes = self.overlay.append(records);
         // Large blocks can have few records. Counting the log too bounds what a crash makes the node execute again.
-        if self.overlay.bytes().max(self.logged_bytes.load(Ordering::Relaxed)) < self.overlay_capacity {
+        if bytes.max(self.logged_bytes.load(Ordering::Relaxed)) < self.overlay_capacity {
             return Ok(());
         }
-        self.drain()
+        self.logged_bytes.store(0, Ordering::Relaxed);
+        self.overlay.start_drain(&self.db)
     }
 
     /// Moves the records of the overlay to the memtables.
     pub(super) fn drain(&self) -> Result<(), StoreError> {
         self.logged_bytes.store(0, Ordering::Relaxed);
-        let write = |batch| self.write_batch(batch, Durability::Derived);
-        self.overlay.drain(self, write)
+        self.overlay.drain(&self.db)
     }
 
     /// RocksDB flushes its memtables when it stops, so this saves the next start a replay.
@@ -388,7 +387,15 @@ impl Database {
 impl Drop for Database {
     fn drop(&mut self) {
         self.drain_before_closing();
+        // A drain in progress holds the database open. Cancelling ends a write stall in which it may be waiting.
+        self.db.cancel_all_background_work(false);
+        let _replayed_from_the_log = self.overlay.wait();
     }
+}
+
+fn handle(db: &DB, family: Family) -> Result<&ColumnFamily, StoreError> {
+    db.cf_handle(family.name())
+        .ok_or_else(|| StoreError::Database(format!("the column family {} is missing", family.name())))
 }
 
 /// Converts a read error. The message names the column family, because the remedy depends on it.

@@ -17,8 +17,8 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * 1024;
 /// The largest memtable of one family. Its Bloom filter is allocated up front, in proportion to this size.
 const MAX_MEMTABLE: usize = 1024 * MIB;
-/// The largest overlay. Execution and the log wait for a drain, and a larger overlay does not raise throughput.
-const MAX_OVERLAY: usize = 16 * MIB;
+/// The largest layer of the overlay. The log shares RocksDB's write queue, so it may have to wait for one to be written.
+const MAX_OVERLAY: usize = 2 * MIB;
 /// A size amplification limit, in percent, that is never reached. A larger one would overflow when RocksDB multiplies
 /// it by a size in bytes.
 const UNLIMITED_SIZE_AMPLIFICATION: i32 = 1_000_000;
@@ -29,8 +29,7 @@ pub struct StoreOptions {
     /// The size of the block cache, in bytes. The state's Bloom filters and indexes take about 5 more bytes per key,
     /// outside the cache.
     pub block_cache: usize,
-    /// The total size of the memtables of all column families, in bytes. The overlay in front of them holds an eighth
-    /// of that, up to 16 MiB, and needs about three times as much memory while it is drained.
+    /// The total size of the memtables of all column families, in bytes.
     pub write_buffers: usize,
     /// The WAL size, in bytes, at which all column families are flushed. It bounds the replay after a crash.
     pub max_wal: u64,

@@ -1,30 +1,32 @@
 //! The in-memory overlay that holds the derived records of recent blocks, in front of RocksDB.
 //!
-//! Inserting a random key into a memtable misses the processor's cache some twenty times, and a put has five such keys.
-//! The overlay only appends records, and indexes a column family when it is read. Once it is full, it is *drained*: the
-//! newest record of each key goes to the memtables in key order, which is cheap, and in one batch.
+//! The executor only appends records to the *active* layer, which indexes a column family when it is read. A full layer
+//! is *frozen*, and another thread *drains* it: the newest record of each key goes to the memtables in key order, which
+//! misses the processor's cache less often, and in one batch. The executor waits only if the next layer fills meanwhile.
 //!
 //! Invariants:
 //!
-//! - The overlay holds whole blocks and is drained atomically, so RocksDB is always at the end of a block. A crash
-//!   loses the overlay, as it loses the memtables, and those blocks are executed again from the log.
+//! - A layer holds whole blocks and is drained atomically, so RocksDB is always at the end of a block. A crash loses
+//!   the overlay, as it loses the memtables, and those blocks are executed again from the log.
 //! - A record in the overlay is newer than RocksDB's record with the same key. So the overlay must be drained before
 //!   any other write to a key that execution writes.
+//! - A frozen layer stays visible until it is written. If that fails, no later layer is written.
 
 mod column;
 mod index;
+mod layer;
 mod records;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::thread::{self, JoinHandle};
 
 use parking_lot::{Mutex, RwLock};
-use rocksdb::WriteBatch;
+use rocksdb::DB;
 
-use self::column::{Column, ColumnReader};
 pub(crate) use self::column::{Direction, OverlayRecord};
+use self::layer::Layer;
 use self::records::Records;
-use super::Database;
 use crate::storage::store::error::StoreError;
 use crate::storage::store::schema::Family;
 
@@ -86,25 +88,29 @@ impl BlockRecords {
 #[derive(Debug, Default)]
 pub(super) struct SharedOverlay {
     /// What readers see now.
-    current: RwLock<OverlayView>,
-    /// Held while appending or draining.
-    writer: Mutex<()>,
+    current: Arc<RwLock<OverlayView>>,
+    /// Held while appending or freezing, and while waiting for a drain.
+    writer: Mutex<Drain>,
+}
+
+/// The drain of the frozen layer.
+#[derive(Debug, Default)]
+struct Drain {
+    /// Returns the layer, so that its memory can be used again.
+    thread: Option<JoinHandle<Result<Layer, StoreError>>>,
+    failure: Option<StoreError>,
 }
 
 /// The overlay as it was after some block. Later blocks, and a drain, do not change it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OverlayView {
-    columns: Arc<ByFamily<Column>>,
-    /// How many records of each column belong to this view.
-    lengths: ByFamily<usize>,
-    deleted: Arc<DeletedRanges>,
-    /// The memory that those records take.
-    bytes: usize,
+    active: Layer,
+    frozen: Option<Layer>,
 }
 
 impl SharedOverlay {
     /// Returns the current view, and the result of `read_database`, which runs before the view is replaced. So a
-    /// snapshot or an iterator that it creates has either none of the view's records or all of them, and no later ones.
+    /// snapshot or an iterator that it creates has all records before the view's, and none after them.
     pub(super) fn view_with<T>(&self, read_database: impl FnOnce() -> T) -> (OverlayView, T) {
         let current = self.current.read();
         (current.clone(), read_database())
@@ -116,87 +122,113 @@ impl SharedOverlay {
 
     /// The memory that the records take, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.current.read().bytes
+        self.current.read().layers().map(Layer::bytes).sum()
     }
 
-    /// Makes the records of a block visible, all at once.
-    pub(super) fn append(&self, block: &BlockRecords) {
+    /// Makes the records of a block visible, all at once. Returns the size of the active layer, in bytes.
+    pub(super) fn append(&self, block: &BlockRecords) -> usize {
         let _writer = self.writer.lock();
-        let mut next = self.view();
-        for family in Family::ALL {
-            let records = block.records.of(family);
-            if records.len() > 0 {
-                *next.lengths.of_mut(family) = next.columns.of(family).append(records);
-                next.bytes = next.bytes.saturating_add(records.bytes());
-            }
-        }
-        for (family, range) in &block.deleted {
-            // Eviction deletes adjacent ranges, block after block.
-            let deleted = Arc::make_mut(&mut next.deleted);
-            match deleted.last_mut() {
-                Some((last_family, last)) if last_family == family && last.end == range.start => {
-                    last.end.clone_from(&range.end);
-                }
-                _ => deleted.push((*family, range.clone())),
-            }
-        }
-        *self.current.write() = next;
+        let mut active = self.current.read().active.clone();
+        active.append(block);
+        let bytes = active.bytes();
+        self.current.write().active = active;
+        bytes
     }
 
-    /// Passes all records to `write` as one batch, and empties the overlay if that succeeds.
-    pub(super) fn drain(
-        &self,
-        database: &Database,
-        write: impl FnOnce(WriteBatch) -> Result<(), StoreError>,
-    ) -> Result<(), StoreError> {
-        let _writer = self.writer.lock();
-        let view = self.view();
-        if view.bytes == 0 && view.deleted.is_empty() {
+    /// Waits for the previous drain, freezes the active layer, and starts to drain it.
+    pub(super) fn start_drain(&self, db: &Arc<DB>) -> Result<(), StoreError> {
+        self.freeze(&mut self.writer.lock(), db)
+    }
+
+    /// Moves all records to the memtables.
+    pub(super) fn drain(&self, db: &Arc<DB>) -> Result<(), StoreError> {
+        let mut drain = self.writer.lock();
+        self.freeze(&mut drain, db)?;
+        drain.wait().map(drop)
+    }
+
+    /// Waits for the drain in progress, if there is one.
+    pub(super) fn wait(&self) -> Result<(), StoreError> {
+        self.writer.lock().wait().map(drop)
+    }
+
+    fn freeze(&self, drain: &mut Drain, db: &Arc<DB>) -> Result<(), StoreError> {
+        let drained = drain.wait()?;
+        let full = self.current.read().active.clone();
+        if full.is_empty() {
             return Ok(());
         }
-        write(view.into_batch(database)?)?;
-        let mut drained = std::mem::take(&mut *self.current.write());
-        // Reusing the memory saves page faults, but a reader may still have it.
-        if let Some(columns) = Arc::get_mut(&mut drained.columns) {
-            columns.0.iter_mut().for_each(Column::clear);
-            self.current.write().columns = drained.columns;
-        }
+        *self.current.write() = OverlayView {
+            active: drained.map(Layer::emptied).unwrap_or_default(),
+            frozen: Some(full.clone()),
+        };
+        let (db, current) = (Arc::clone(db), Arc::clone(&self.current));
+        let spawned = thread::Builder::new().name("drain".to_owned()).spawn(move || {
+            full.write(&db)?;
+            current.write().frozen = None;
+            Ok(full)
+        });
+        drain.thread = Some(spawned.map_err(|error| drain.fail(thread_error(error.to_string())))?);
         Ok(())
     }
 }
 
+impl Drain {
+    /// Returns the drained layer, if a drain was started since the last call.
+    fn wait(&mut self) -> Result<Option<Layer>, StoreError> {
+        let Some(thread) = self.thread.take() else {
+            return self.failure.clone().map_or(Ok(None), Err);
+        };
+        let drained = thread
+            .join()
+            .unwrap_or_else(|_| Err(thread_error("it panicked".to_owned())));
+        drained.map(Some).map_err(|error| self.fail(error))
+    }
+
+    fn fail(&mut self, error: StoreError) -> StoreError {
+        self.failure.insert(error).clone()
+    }
+}
+
+const fn thread_error(error: String) -> StoreError {
+    let what = "running the thread that writes executed blocks";
+    StoreError::System { what, error }
+}
+
 impl OverlayView {
-    /// Whether the view changes anything in the column family.
-    pub(super) fn affects(&self, family: Family) -> bool {
-        *self.lengths.of(family) > 0 || self.deleted.iter().any(|(deleted, _)| *deleted == family)
+    /// The layers, newest first.
+    fn layers(&self) -> impl Iterator<Item = &Layer> {
+        [&self.active].into_iter().chain(&self.frozen)
     }
 
     /// Looks up keys.
     pub(super) fn get_many<K: AsRef<[u8]>>(&self, family: Family, keys: &[K]) -> Vec<Lookup> {
-        let column = self.columns.of(family).read(*self.lengths.of(family));
-        keys.iter()
-            .map(|key| self.look_up(family, &column, key.as_ref()))
-            .collect()
+        let mut found = vec![None; keys.len()];
+        for layer in self.layers() {
+            let column = layer.read(family);
+            for (key, found) in keys.iter().zip(&mut found).filter(|(_, found)| found.is_none()) {
+                *found = layer.look_up(family, &column, key.as_ref());
+            }
+        }
+        found
     }
 
     /// Like [`Self::get_many`], for one key.
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Lookup {
-        let column = self.affects(family).then(|| self.columns.of(family))?;
-        self.look_up(family, &column.read(*self.lengths.of(family)), key)
+        self.layers()
+            .find_map(|layer| layer.look_up(family, &layer.read(family), key))
     }
 
     /// Like [`Self::get`], but fails with [`StoreError::NotAtHand`] rather than index many records, or wait for another
     /// thread.
     pub(super) fn try_get(&self, family: Family, key: &[u8]) -> Result<Lookup, StoreError> {
-        let column = self.columns.of(family).try_read(*self.lengths.of(family));
-        Ok(self.look_up(family, &column.ok_or(StoreError::NotAtHand)?, key))
-    }
-
-    fn look_up(&self, family: Family, column: &ColumnReader<'_>, key: &[u8]) -> Lookup {
-        match self.deleted_range(family, key) {
-            Some(_) => Some(None),
-            None => column.get(key).map(|value| value.map(<[u8]>::to_vec)),
+        for layer in self.layers() {
+            let column = layer.try_read(family).ok_or(StoreError::NotAtHand)?;
+            if let Some(found) = layer.look_up(family, &column, key) {
+                return Ok(Some(found));
+            }
         }
+        Ok(None)
     }
 
     /// The first record or tombstone at or above `bound` or, backwards, the last one below it. A bound of `None` is
@@ -207,32 +239,19 @@ impl OverlayView {
         bound: Option<&[u8]>,
         direction: Direction,
     ) -> Option<OverlayRecord> {
-        let column = self.columns.of(family).read(*self.lengths.of(family));
-        column.neighbour(bound, direction)
+        let found = self
+            .layers()
+            .filter_map(|layer| layer.read(family).neighbour(bound, direction));
+        // Of equal keys, `min_by` takes the first, which is the newer.
+        found.min_by(|(left, _), (right, _)| match direction {
+            Direction::Forward => left.cmp(right),
+            Direction::Backward => right.cmp(left),
+        })
     }
 
     /// The deleted range that contains `key`.
     pub(super) fn deleted_range(&self, family: Family, key: &[u8]) -> Option<&Range<Vec<u8>>> {
-        let mut ranges = self.deleted.iter().filter(|(deleted, _)| *deleted == family);
-        let found = ranges.find(|(_, range)| range.start.as_slice() <= key && key < range.end.as_slice());
-        found.map(|(_, range)| range)
-    }
-
-    /// The newest record of each key, in key order, and then the range deletions.
-    fn into_batch(self, database: &Database) -> Result<WriteBatch, StoreError> {
-        let mut batch = WriteBatch::with_capacity_bytes(self.bytes);
-        for family in Family::ALL {
-            let handle = database.family(family)?;
-            self.columns.of(family).for_each_newest(|key, value| match value {
-                _ if self.deleted_range(family, key).is_some() => {}
-                Some(value) => batch.put_cf(handle, key, value),
-                None => batch.delete_cf(handle, key),
-            });
-        }
-        for (family, range) in self.deleted.iter() {
-            batch.delete_range_cf(database.family(*family)?, &range.start, &range.end);
-        }
-        Ok(batch)
+        self.layers().find_map(|layer| layer.deleted_range(family, key))
     }
 }
 

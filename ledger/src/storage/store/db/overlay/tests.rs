@@ -7,7 +7,7 @@ use crate::storage::store::StoreOptions;
 use crate::storage::store::db::cursor::Cursor;
 use crate::storage::store::db::{Durability, OpenMode, bulk_read};
 
-const FAMILY: Family = Family::Places;
+const FAMILY: Family = Family::State;
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn open(dir: &std::path::Path, write_buffers: usize) -> Database {
@@ -26,6 +26,12 @@ fn write(database: &Database, records: &[(Vec<u8>, Option<Vec<u8>>)]) {
     database.write_block(&block).unwrap();
 }
 
+fn write_frozen(database: &Database) {
+    if let Some(frozen) = database.overlay.current.write().frozen.take() {
+        frozen.write(&database.db).unwrap();
+    }
+}
+
 /// Keys with long common prefixes, zeros at the end, and lengths around the steps of the sort.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let byte = prop::sample::select(vec![0_u8, 1, 255]);
@@ -39,6 +45,8 @@ enum Step {
     /// Deletes the next keys upwards, as eviction does.
     Evict(Vec<u8>),
     Drain,
+    /// Takes the state in which a drain has begun, and has written nothing yet.
+    Freeze,
     Snapshot,
 }
 
@@ -48,6 +56,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => prop::collection::vec((key(), value), 0..150).prop_map(Step::Write),
         2 => key().prop_map(|key| Step::Evict([&[0], key.as_slice()].concat())),
         1 => Just(Step::Drain),
+        2 => Just(Step::Freeze),
         2 => Just(Step::Snapshot),
     ]
 }
@@ -123,7 +132,15 @@ proptest! {
                     (model, evicted) = (model.split_off(&below), below);
                 }
                 Step::Evict(_) => {}
-                Step::Drain => database.drain().unwrap(),
+                Step::Drain => {
+                    write_frozen(&database);
+                    database.drain().unwrap();
+                }
+                Step::Freeze => {
+                    write_frozen(&database);
+                    let mut view = database.overlay.current.write();
+                    view.frozen = Some(std::mem::take(&mut view.active));
+                }
                 Step::Snapshot => snapshots.push((database.snapshot(), model.clone())),
             }
         }
@@ -140,6 +157,7 @@ proptest! {
         let values = database.get_many(FAMILY, &probes, |_, value| Ok(value.map(<[u8]>::to_vec))).unwrap();
         prop_assert_eq!(values, Vec::from_iter(probes.iter().map(|key| model.get(key).cloned())));
 
+        write_frozen(&database);
         drop(database);
         check_cursor(open(dir.path(), 64 << 20).iterate(FAMILY).unwrap(), &model, &probes);
     }
@@ -156,7 +174,7 @@ fn a_snapshot_has_whole_blocks_while_the_overlay_is_drained() {
                     &database,
                     &Vec::from_iter((0..20).map(|key| (vec![key], Some(vec![block; 1000])))),
                 );
-                assert!(database.overlay.bytes() < 128 << 10);
+                assert!(database.overlay.bytes() < 300 << 10);
             }
         });
         let mut newest = 0;
@@ -209,7 +227,25 @@ fn large_blocks_with_few_records_drain_the_overlay_too() {
         batch.put_cf(database.family(Family::Bodies).unwrap(), [0; 8], vec![0; 100 << 10]);
         database.write(batch, Durability::Logged).unwrap();
         write(&database, &[(b"key".to_vec(), None)]);
+        database.overlay.wait().unwrap();
         database.overlay.bytes() == 0
     };
     assert_eq!([(); 4].map(is_empty_after_a_block), [false, true, false, true]);
+}
+
+#[test]
+fn after_a_failed_drain_its_records_stay_visible_and_no_later_ones_are_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let database = open(&dir.path().join("store"), 64 << 20);
+    let without_families = Arc::new(DB::open_default(dir.path().join("other")).unwrap());
+    write(&database, &[(vec![1], Some(vec![1]))]);
+    database.overlay.start_drain(&without_families).unwrap();
+    write(&database, &[(vec![2], Some(vec![2]))]);
+    assert!(database.drain().is_err() && database.flush().is_err());
+    assert_eq!(database.get(FAMILY, &[1]).unwrap(), Some(vec![1]));
+    drop(database);
+    assert_eq!(
+        open(&dir.path().join("store"), 64 << 20).get(FAMILY, &[2]).unwrap(),
+        None
+    );
 }
