@@ -236,6 +236,15 @@ impl Hash {
         }
         hasher.finish()
     }
+
+    /// Hashes each of `inputs` separately under `context`, with the same results as [`Self::of`].
+    #[must_use]
+    pub fn of_each<I: AsRef<[u8]>>(context: Context, inputs: &[I]) -> Vec<Self> {
+        inputs
+            .iter()
+            .map(|input| Self::of(context, &[input.as_ref()]))
+            .collect()
+    }
 }
 
 impl fmt::Display for Hash {

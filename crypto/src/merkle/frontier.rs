@@ -88,6 +88,11 @@ impl Frontier {
         self.count = count;
     }
 
+    /// Appends `leaves`, with the same result as calling [`Self::push`] for each.
+    pub fn push_all(&mut self, leaves: &[Hash]) {
+        leaves.iter().for_each(|leaf| self.push(*leaf));
+    }
+
     /// Returns the Merkle root of all leaves pushed so far.
     #[must_use]
     pub fn root(&self) -> Hash {
