@@ -3,6 +3,9 @@
 //! Every use of the hash function has its own [`Context`], so the same bytes hashed for two purposes give unrelated
 //! hashes. See the BLAKE3 specification, section 2.3 (`derive_key`).
 
+#[cfg(target_arch = "x86_64")]
+pub(crate) mod lanes;
+
 use std::fmt;
 use std::str::FromStr;
 use std::sync::LazyLock;
@@ -238,12 +241,18 @@ impl Hash {
     }
 
     /// Hashes each of `inputs` separately under `context`, with the same results as [`Self::of`].
+    ///
+    /// With AVX2, inputs of up to 1,024 bytes are hashed eight at a time. Their lengths may differ.
     #[must_use]
     pub fn of_each<I: AsRef<[u8]>>(context: Context, inputs: &[I]) -> Vec<Self> {
-        inputs
-            .iter()
-            .map(|input| Self::of(context, &[input.as_ref()]))
-            .collect()
+        #[cfg(target_arch = "x86_64")]
+        if inputs.len() > 2
+            && let Some(hashes) = lanes::hash_each(context, &Vec::from_iter(inputs.iter().map(I::as_ref)))
+        {
+            return hashes;
+        }
+        let hash = |input: &I| Self::of(context, &[input.as_ref()]);
+        inputs.iter().map(hash).collect()
     }
 }
 

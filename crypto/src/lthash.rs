@@ -19,8 +19,7 @@ pub const LTHASH_LENGTH: usize = 2048;
 /// An LtHash accumulator: 1024 lanes of 16 bits, each added modulo 2^16. The empty set is all zeros.
 ///
 /// An element that is added twice counts twice. Removing an element that was never added is not detected and gives a
-/// digest that matches no set, so the caller must remove only elements that it added. Adding an element takes about 0.6
-/// us.
+/// digest that matches no set, so the caller must remove only elements that it added.
 #[derive(Clone, PartialEq, Eq)]
 pub struct LtHash(Box<[u16; LANES]>);
 
@@ -31,21 +30,24 @@ impl LtHash {
         Self(Box::new([0; LANES]))
     }
 
-    /// Adds each of `elements`.
+    /// Adds each of `elements`. With AVX2, this is faster than adding them one by one.
     pub fn add(&mut self, elements: &[&[u8]]) {
-        for element in elements {
-            self.add_element(element);
-        }
+        self.apply(elements, u16::wrapping_add);
+    }
+
+    /// Removes each of `elements`, which were added earlier.
+    pub fn remove(&mut self, elements: &[&[u8]]) {
+        self.apply(elements, u16::wrapping_sub);
     }
 
     /// Adds one element. Its encoding must be unambiguous, so the caller must length-prefix variable-length parts.
     pub fn add_element(&mut self, element: &[u8]) {
-        self.apply(&expand(element), u16::wrapping_add);
+        self.add(&[element]);
     }
 
     /// Removes an element that was added earlier.
     pub fn remove_element(&mut self, element: &[u8]) {
-        self.apply(&expand(element), u16::wrapping_sub);
+        self.remove(&[element]);
     }
 
     /// Adds all elements of `other`. This lets the caller hash parts of a set separately and merge the results.
@@ -81,7 +83,22 @@ impl LtHash {
         accumulator
     }
 
-    fn apply(&mut self, expansion: &[u8; LTHASH_LENGTH], operation: fn(u16, u16) -> u16) {
+    /// Expands each element to 2048 bytes with BLAKE3's extended output, and adds or subtracts those.
+    fn apply(&mut self, elements: &[&[u8]], operation: impl Fn(u16, u16) -> u16) {
+        let mut expansion = [0; LTHASH_LENGTH];
+        #[cfg(target_arch = "x86_64")]
+        if !elements.is_empty() && crate::hash::lanes::sum_outputs(Context::StateElement, elements, &mut expansion) {
+            return self.apply_expansion(&expansion, operation);
+        }
+        for element in elements {
+            Hasher::new(Context::StateElement)
+                .update(element)
+                .finish_into(&mut expansion);
+            self.apply_expansion(&expansion, &operation);
+        }
+    }
+
+    fn apply_expansion(&mut self, expansion: &[u8; LTHASH_LENGTH], operation: impl Fn(u16, u16) -> u16) {
         for (lane, bytes) in self.0.iter_mut().zip(expansion.as_chunks::<2>().0) {
             *lane = operation(*lane, u16::from_le_bytes(*bytes));
         }
@@ -98,13 +115,4 @@ impl fmt::Debug for LtHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "LatticeHash({})", self.digest())
     }
-}
-
-/// Expands an element to 2048 bytes with BLAKE3's extended output.
-fn expand(element: &[u8]) -> [u8; LTHASH_LENGTH] {
-    let mut expansion = [0; LTHASH_LENGTH];
-    Hasher::new(Context::StateElement)
-        .update(element)
-        .finish_into(&mut expansion);
-    expansion
 }

@@ -23,6 +23,9 @@ use crate::hash::{Context, Hash};
 /// The maximum number of hashes in a proof or a frontier, which is enough for 2^64 leaves.
 pub const MAX_PATH: usize = 64;
 
+/// Fewer pairs of nodes than this are hashed faster one by one than with [`Hash::of_each`].
+const MIN_BATCHED_PAIRS: usize = 5;
+
 /// Hashes `bytes` as a leaf. `context` identifies the kind of data in the leaf.
 #[must_use]
 pub fn leaf(context: Context, bytes: &[u8]) -> Hash {
@@ -36,9 +39,7 @@ pub fn leaf(context: Context, bytes: &[u8]) -> Hash {
 #[must_use]
 pub fn root(leaves: &[Hash]) -> Hash {
     let mut frontier = Frontier::new();
-    for leaf in leaves {
-        frontier.push(*leaf);
-    }
+    frontier.push_all(leaves);
     frontier.root()
 }
 
@@ -57,6 +58,25 @@ fn empty_root() -> Hash {
 /// Hashes an inner node from its left and right children.
 fn hash_children(left: &Hash, right: &Hash) -> Hash {
     Hash::of(Context::MerkleNode, &[left.as_bytes(), right.as_bytes()])
+}
+
+/// Returns the parent of each pair of nodes. The last item may be a single node, which is promoted unchanged.
+fn parents<'n>(pairs: impl ExactSizeIterator<Item = &'n [Hash]>) -> Vec<Hash> {
+    if pairs.len() < MIN_BATCHED_PAIRS {
+        let parent = |pair: &'n [Hash]| pair.iter().copied().reduce(|left, right| hash_children(&left, &right));
+        return pairs.filter_map(parent).collect();
+    }
+    let (mut joined, mut promoted) = (Vec::with_capacity(pairs.len()), None);
+    for pair in pairs {
+        match pair {
+            [left, right] => joined.push([*left.as_bytes(), *right.as_bytes()]),
+            alone => promoted = alone.first(),
+        }
+    }
+    let inputs: Vec<&[u8]> = joined.iter().map(|pair| pair.as_flattened()).collect();
+    let mut parents = Hash::of_each(Context::MerkleNode, &inputs);
+    parents.extend(promoted);
+    parents
 }
 
 /// Deserialises a list of at most [`MAX_PATH`] hashes. It ignores the declared length and fails once the limit is

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{capped_path, empty_root, hash_children};
+use super::{MIN_BATCHED_PAIRS, capped_path, empty_root, hash_children, parents};
 use crate::hash::Hash;
 
 /// An append-only Merkle tree that stores only its peaks, the roots of its maximal complete subtrees.
@@ -88,9 +88,25 @@ impl Frontier {
         self.count = count;
     }
 
-    /// Appends `leaves`, with the same result as calling [`Self::push`] for each.
+    /// Appends `leaves`, with the same result as calling [`Self::push`] for each, but faster if they are many.
     pub fn push_all(&mut self, leaves: &[Hash]) {
-        leaves.iter().for_each(|leaf| self.push(*leaf));
+        let count = self.count.checked_add(leaves.len() as u64);
+        let Some(count) = count.filter(|_| leaves.len() / 2 >= MIN_BATCHED_PAIRS) else {
+            return leaves.iter().for_each(|leaf| self.push(*leaf));
+        };
+        // On each level, an old peak is the left sibling of the first new node, and a node without a sibling is a peak.
+        let (mut level, mut old_nodes, mut new_peaks) = (leaves.to_vec(), self.count, Vec::new());
+        while !level.is_empty() {
+            if old_nodes % 2 == 1 {
+                level.splice(..0, self.peaks.pop());
+            }
+            let pairs = level.chunks_exact(2);
+            new_peaks.extend_from_slice(pairs.remainder());
+            level = parents(pairs);
+            old_nodes /= 2;
+        }
+        self.peaks.extend(new_peaks.iter().rev());
+        self.count = count;
     }
 
     /// Returns the Merkle root of all leaves pushed so far.

@@ -2,7 +2,7 @@
 //!
 //! `root()` always equals [`super::root`] over the current leaves.
 
-use super::{InclusionProof, empty_root, hash_children};
+use super::{InclusionProof, empty_root, parents};
 use crate::hash::Hash;
 
 /// A Merkle tree that stores all its inner nodes, so leaves can be updated and proved cheaply.
@@ -19,7 +19,7 @@ impl Tree {
     pub fn new(leaves: Vec<Hash>) -> Self {
         let mut tree = Self { levels: vec![leaves] };
         while let Some(below) = tree.levels.last().filter(|level| level.len() > 1) {
-            let level = below.chunks(2).map(parent).collect();
+            let level = parents(below.chunks(2));
             tree.levels.push(level);
         }
         tree
@@ -47,28 +47,20 @@ impl Tree {
                 changed.push(index);
             }
         }
+        // `parents` takes a node without a sibling only at the end.
+        changed.sort_unstable();
         let mut height: usize = 0;
-        while self.levels.get(height).is_some_and(|level| level.len() > 1) {
+        while let Some(below) = self.levels.get(height).filter(|level| level.len() > 1) {
             changed.iter_mut().for_each(|index| *index = index.div_euclid(2));
             changed.dedup();
-            let nodes: Vec<(usize, Hash)> = changed
-                .iter()
-                .map(|index| (*index, self.compute_parent(height, *index)))
-                .collect();
+            let children = |index: &usize| below.chunks(2).nth(*index).unwrap_or_default();
+            let nodes = parents(changed.iter().map(children));
             height = height.saturating_add(1);
             let level = level_mut(&mut self.levels, height);
-            for (index, hash) in nodes {
+            for (index, hash) in changed.iter().copied().zip(nodes) {
                 set_node(level, index, hash);
             }
         }
-    }
-
-    /// Computes the node at `index` on level `height + 1` from its children.
-    fn compute_parent(&self, height: usize, index: usize) -> Hash {
-        let level = self.levels.get(height).map_or(&[] as &[Hash], Vec::as_slice);
-        let from = index.saturating_mul(2);
-        let to = from.saturating_add(2).min(level.len());
-        level.get(from..to).map_or_else(empty_root, parent)
     }
 
     /// The root over all leaves.
@@ -97,15 +89,6 @@ impl Tree {
             count: u64::try_from(count).ok()?,
             path,
         })
-    }
-}
-
-/// Returns the parent of two nodes. A single node is promoted unchanged.
-fn parent(children: &[Hash]) -> Hash {
-    match children {
-        [left, right, ..] => hash_children(left, right),
-        [alone] => *alone,
-        [] => empty_root(),
     }
 }
 

@@ -258,6 +258,21 @@ proptest! {
     }
 
     #[test]
+    fn pushing_leaves_together_equals_pushing_each(
+        count in prop_oneof![0..300_u64, any::<u64>(), u64::MAX - 100..],
+        more in 0..100_u64,
+    ) {
+        let leaf = |index: u64| merkle::leaf(LEAF, &item(index));
+        let peaks = (0..count.count_ones()).map(|peak| leaf(1000 + u64::from(peak)));
+        let mut together = Frontier::from_peaks(count, peaks.collect()).unwrap();
+        let mut each = together.clone();
+        let leaves: Vec<Hash> = (0..more).map(leaf).collect();
+        together.push_all(&leaves);
+        leaves.iter().for_each(|leaf| each.push(*leaf));
+        prop_assert_eq!(together, each);
+    }
+
+    #[test]
     fn verifiers_take_any_numbers_and_paths(
         numbers: [u64; 2], length in 0..80_usize, bits in 0..64_u32, leaf: [u8; 32], root: [u8; 32],
     ) {
