@@ -168,14 +168,14 @@ struct Coefficients(blake3::OutputReader);
 
 impl Coefficients {
     fn derive_from(signatures: &[SignedHash]) -> Self {
-        let mut hasher = Hasher::new(Context::BatchCoefficients);
+        // BLAKE3 uses its parallel lanes only if it gets several kilobytes at once.
+        let mut batch = Vec::with_capacity(size_of_val(signatures));
         for signed in signatures {
-            hasher
-                .update(signed.key.as_bytes())
-                .update(signed.hash.as_bytes())
-                .update(&signed.signature.0);
+            batch.extend_from_slice(signed.key.as_bytes());
+            batch.extend_from_slice(signed.hash.as_bytes());
+            batch.extend_from_slice(&signed.signature.0);
         }
-        Self(hasher.finish_xof())
+        Self(Hasher::new(Context::BatchCoefficients).update(&batch).finish_xof())
     }
 
     fn draw(&mut self) -> u128 {
