@@ -15,6 +15,7 @@ use quipu_crypto::id::BlockId;
 use quipu_crypto::merkle;
 use quipu_crypto::signature::Signature;
 use serde::{Deserialize, Serialize};
+use serde_bytes::{ByteBuf, Bytes};
 
 use crate::chain::certificate::Certificate;
 use crate::chain::membership::{Membership, MembershipRecord};
@@ -48,10 +49,13 @@ pub enum Items {
 }
 
 /// The wire form of [`Items`]. Transactions are byte strings, so they can be hashed without being decoded.
+///
+/// In each wire form, the byte strings `B` are borrowed for encoding and owned after decoding.
 #[derive(Serialize, Deserialize)]
-enum EncodedItems {
+#[serde(bound(deserialize = "B: Deserialize<'de>"))]
+enum EncodedItems<B> {
     Votes(#[serde(deserialize_with = "deserialize_votes")] Vec<SignatureEntry>),
-    Transactions(#[serde(deserialize_with = "deserialize_transactions")] Vec<serde_bytes::ByteBuf>),
+    Transactions(#[serde(deserialize_with = "deserialize_transactions")] Vec<B>),
     Membership(Box<MembershipRecord>),
 }
 
@@ -59,24 +63,24 @@ fn deserialize_votes<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Resul
     codec::at_most::<D, _, MAX_SIGNATURE_ENTRIES>(deserializer)
 }
 
-fn deserialize_transactions<'de, D: serde::Deserializer<'de>>(
+fn deserialize_transactions<'de, D: serde::Deserializer<'de>, B: Deserialize<'de>>(
     deserializer: D,
-) -> Result<Vec<serde_bytes::ByteBuf>, D::Error> {
+) -> Result<Vec<B>, D::Error> {
     codec::at_most::<D, _, MAX_BLOCK_TRANSACTIONS>(deserializer)
 }
 
 #[derive(Serialize, Deserialize)]
-struct EncodedBody {
-    items: EncodedItems,
+struct EncodedBody<B> {
+    items: EncodedItems<B>,
     certificate: Option<Certificate>,
 }
 
 /// The wire form of a block. The header and body are byte strings because they are hashed and stored separately.
 #[derive(Serialize, Deserialize)]
-struct EncodedBlock {
-    header: serde_bytes::ByteBuf,
+struct EncodedBlock<B> {
+    header: B,
     signature: Option<Signature>,
-    body: serde_bytes::ByteBuf,
+    body: B,
 }
 
 /// The encoded header, the signature and the encoded body of a block.
@@ -135,12 +139,9 @@ impl Body {
     pub fn encode(&self) -> Vec<u8> {
         let items = match &self.items {
             Items::Votes(votes) => EncodedItems::Votes(votes.clone()),
-            Items::Transactions(transactions) => EncodedItems::Transactions(
-                transactions
-                    .iter()
-                    .map(|tx| serde_bytes::ByteBuf::from(tx.bytes().to_vec()))
-                    .collect(),
-            ),
+            Items::Transactions(transactions) => {
+                EncodedItems::Transactions(transactions.iter().map(|tx| Bytes::new(tx.bytes())).collect())
+            }
             Items::Membership(record) => EncodedItems::Membership(record.clone()),
         };
         codec::encode(&EncodedBody {
@@ -154,7 +155,7 @@ impl Body {
     /// # Errors
     /// If the encoding or one of the transactions is invalid, or a list exceeds its limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let encoded: EncodedBody = codec::decode(bytes, MAX_BLOCK_BYTES)?;
+        let encoded: EncodedBody<ByteBuf> = codec::decode(bytes, MAX_BLOCK_BYTES)?;
         let items = match encoded.items {
             EncodedItems::Votes(votes) => {
                 check_count(votes.len(), MAX_SIGNATURE_ENTRIES, "too many votes in a block")?;
@@ -166,8 +167,7 @@ impl Body {
                     MAX_BLOCK_TRANSACTIONS,
                     "too many transactions in a block",
                 )?;
-                let decode = |bytes: serde_bytes::ByteBuf| SignedTransaction::decode(bytes.into_vec());
-                Items::Transactions(transactions.into_iter().map(decode).collect::<Result<_, _>>()?)
+                Items::Transactions(SignedTransaction::decode_all(transactions)?)
             }
             EncodedItems::Membership(record) => {
                 let membership = record.membership();
@@ -331,7 +331,7 @@ impl Block {
     /// # Errors
     /// If the outer encoding is invalid.
     pub(crate) fn split(bytes: &[u8]) -> Result<RawBlockParts, BlockError> {
-        let encoded: EncodedBlock =
+        let encoded: EncodedBlock<ByteBuf> =
             codec::decode(bytes, MAX_BLOCK_BYTES).map_err(|error| BlockError::Decode { part: "block", error })?;
         Ok((encoded.header.into_vec(), encoded.signature, encoded.body.into_vec()))
     }
@@ -340,9 +340,9 @@ impl Block {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(&EncodedBlock {
-            header: serde_bytes::ByteBuf::from(self.0.header_bytes.clone()),
+            header: Bytes::new(&self.0.header_bytes),
             signature: self.0.signature,
-            body: serde_bytes::ByteBuf::from(self.0.body_bytes.clone()),
+            body: Bytes::new(&self.0.body_bytes),
         })
     }
 

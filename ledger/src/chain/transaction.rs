@@ -12,6 +12,7 @@ use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::merkle;
 use quipu_crypto::signature::{self, Signature, SignedHash};
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 
 use crate::chain::operation::Operation;
 use crate::encoding::codec::{self, DecodeError};
@@ -107,21 +108,32 @@ impl SignedTransaction {
     /// [`DecodeError`] if the encoding is invalid or exceeds a limit.
     pub fn decode(bytes: impl Into<Vec<u8>>) -> Result<Self, DecodeError> {
         let bytes: Vec<u8> = bytes.into();
-        if bytes.len() > MAX_TRANSACTION_BYTES {
-            return Err(DecodeError::TooLong {
-                length: bytes.len(),
-                cap: MAX_TRANSACTION_BYTES,
-            });
-        }
-        let (body_bytes, signature) = bytes
-            .split_last_chunk::<SIGNATURE_BYTES>()
-            .ok_or(DecodeError::Malformed)?;
+        let id = Hash::of(Context::Transaction, &[split_signature(&bytes)?.0]);
+        let leaf = leaf_of(&bytes);
+        Self::decode_hashed(bytes, id, leaf)
+    }
+
+    /// Like [`Self::decode`] for each of `encoded`, but faster, because their hashes are computed together.
+    pub(crate) fn decode_all(encoded: Vec<ByteBuf>) -> Result<Vec<Self>, DecodeError> {
+        // A transaction that cannot be split fails below, after those before it have been checked.
+        let bodies = encoded
+            .iter()
+            .map(|bytes| split_signature(bytes).map_or(&[][..], |(body, _)| body));
+        let ids = Hash::of_each(Context::Transaction, &bodies.collect::<Vec<_>>());
+        let leaves = Hash::of_each(Context::TransactionLeaf, &encoded);
+        let hashed = encoded.into_iter().zip(ids).zip(leaves);
+        hashed
+            .map(|((bytes, id), leaf)| Self::decode_hashed(bytes.into_vec(), id, leaf))
+            .collect()
+    }
+
+    fn decode_hashed(bytes: Vec<u8>, id: Hash, leaf: Hash) -> Result<Self, DecodeError> {
+        let (body_bytes, signature) = split_signature(&bytes)?;
         let body: TransactionBody = codec::decode(body_bytes, MAX_TRANSACTION_BYTES)?;
         body.check_bounds()?;
-        let id = TransactionId(Hash::of(Context::Transaction, &[body_bytes]));
         Ok(Self(Arc::new(TransactionInner {
-            id,
-            leaf: leaf_of(&bytes),
+            id: TransactionId(id),
+            leaf,
             body,
             signature: Signature::from_bytes(*signature),
             bytes,
@@ -196,6 +208,17 @@ impl SignedTransaction {
             Err(self)
         }
     }
+}
+
+/// Checks the length of a signed transaction, and returns its encoded body and its signature.
+fn split_signature(signed: &[u8]) -> Result<(&[u8], &[u8; SIGNATURE_BYTES]), DecodeError> {
+    if signed.len() > MAX_TRANSACTION_BYTES {
+        return Err(DecodeError::TooLong {
+            length: signed.len(),
+            cap: MAX_TRANSACTION_BYTES,
+        });
+    }
+    signed.split_last_chunk().ok_or(DecodeError::Malformed)
 }
 
 fn leaf_of(signed: &[u8]) -> Hash {
