@@ -99,7 +99,17 @@ impl TransactionResult {
     /// The result's leaf in the Merkle tree of its block's results.
     #[must_use]
     pub fn leaf(&self) -> Hash {
-        Hash::of(Context::ResultLeaf, &[&codec::encode_sized(self, 40)])
+        Hash::of(Context::ResultLeaf, &[&self.encode()])
+    }
+
+    /// The [`Self::leaf`] of each of `results`.
+    pub(crate) fn leaves(results: &[Self]) -> Vec<Hash> {
+        let encoded: Vec<Vec<u8>> = results.iter().map(Self::encode).collect();
+        Hash::of_each(Context::ResultLeaf, &encoded)
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        codec::encode_sized(self, 40)
     }
 }
 
@@ -136,6 +146,5 @@ impl BlockResults {
 /// Extends the results chain with one block's results. For the genesis block, `previous` is [`Hash::ZERO`].
 #[must_use]
 pub fn results_chain(previous: &Hash, results: &[TransactionResult]) -> Hash {
-    let leaves: Vec<Hash> = results.iter().map(TransactionResult::leaf).collect();
-    BlockResults::of(&leaves).link(previous)
+    BlockResults::of(&TransactionResult::leaves(results)).link(previous)
 }

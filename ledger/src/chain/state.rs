@@ -30,9 +30,10 @@ impl StateKey {
     }
 
     /// Like [`Self::new`]. `namespace` must be the name of a [`Namespace`].
-    pub(crate) fn from_parts(namespace: &str, key: &[u8]) -> Self {
+    pub(crate) fn from_parts(namespace: impl AsRef<[u8]>, key: &[u8]) -> Self {
+        let namespace = namespace.as_ref();
         let length = [u8::try_from(namespace.len()).unwrap_or(u8::MAX)];
-        Self([&length, namespace.as_bytes(), key].concat())
+        Self([&length, namespace, key].concat())
     }
 
     /// Parses the output of [`Self::as_bytes`].
@@ -57,7 +58,16 @@ impl StateKey {
     /// The key without its namespace.
     #[must_use]
     pub fn key(&self) -> &[u8] {
-        split_namespace(&self.0).map_or(&[], |(_, key)| key)
+        self.parts().1
+    }
+
+    /// The namespace and the key, without the UTF-8 check that [`Self::namespace`] needs.
+    pub(crate) fn parts(&self) -> (&[u8], &[u8]) {
+        let parts = self
+            .0
+            .split_first()
+            .and_then(|(length, rest)| rest.split_at_checked(usize::from(*length)));
+        parts.unwrap_or_default()
     }
 
     /// The encoded namespace and key.
@@ -169,6 +179,11 @@ pub fn value_hash(value: &[u8]) -> Hash {
     Hash::of(Context::StateValue, &[value])
 }
 
+/// The [`value_hash`] of each of `values`.
+pub(crate) fn value_hashes(values: &[&[u8]]) -> Vec<Hash> {
+    Hash::of_each(Context::StateValue, values)
+}
+
 /// Whether values or their hashes enter the state digest. This is fixed by the network's format version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DigestMode {
@@ -214,6 +229,18 @@ impl DigestMode {
     pub fn element(self, key: &StateKey, stored: StoredRef<'_>) -> Vec<u8> {
         element(key, &self.stand_in(stored.value), stored.version)
     }
+
+    /// The [`Self::element`] of each of `entries`.
+    pub(crate) fn elements(self, entries: &[(&StateKey, StoredRef<'_>)]) -> Vec<Vec<u8>> {
+        if self == Self::Values {
+            return entries.iter().map(|(key, stored)| self.element(key, *stored)).collect();
+        }
+        let values: Vec<&[u8]> = entries.iter().map(|(_, stored)| stored.value).collect();
+        let hashed = entries.iter().zip(value_hashes(&values));
+        hashed
+            .map(|((key, stored), hash)| element(key, hash.as_bytes(), stored.version))
+            .collect()
+    }
 }
 
 impl PriorValue {
@@ -225,7 +252,8 @@ impl PriorValue {
 }
 
 fn element(key: &StateKey, stand_in: &[u8], version: Version) -> Vec<u8> {
-    let element = (key.namespace(), Bytes::new(key.key()), Bytes::new(stand_in), version);
+    let (namespace, name) = key.parts();
+    let element = (Bytes::new(namespace), Bytes::new(name), Bytes::new(stand_in), version);
     // Three lengths and a version take at most 24 bytes.
     codec::encode_sized(&element, key.0.len().saturating_add(stand_in.len()).saturating_add(24))
 }

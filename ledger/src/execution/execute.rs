@@ -25,7 +25,7 @@ mod sync {
 }
 
 pub use access::{BlockAccesses, Change, RecordedWrite};
-use cell::{KeyCell, WriteBuffer};
+use cell::{HASH_BATCH_SIZE, KeyCell, WriteBuffer, update_state_hash};
 pub use governed::{
     ComputedChange, DetailedOutcome, ExecuteError, GovernedEffects, GovernedView, execute_governed, outcomes,
 };
@@ -234,17 +234,18 @@ fn run_sequentially<'b>(plan: &ExecutionPlan<'b, '_>, mut cells: Vec<KeyCell<'b>
     let execute = |planned| plan.execute_transaction(planned, &mut cells, &mut buffer);
     let outputs = plan.transactions.iter().map(execute).collect();
     let mut difference = LtHash::new();
-    for cell in cells.iter().filter(|_| plan.hashes_state()) {
-        cell.update_state_hash(plan.digest_mode, &mut difference);
+    for batch in cells.chunks(HASH_BATCH_SIZE).filter(|_| plan.hashes_state()) {
+        update_state_hash(batch.iter(), plan.digest_mode, &mut difference);
     }
     (outputs, cells, difference)
 }
 
 fn collect_effects(output: BlockOutput<'_>) -> Effects<'_> {
     let written = output.cells.into_iter().filter(|cell| !cell.written.is_empty());
+    let results: Vec<TransactionResult> = output.outputs.iter().map(|transaction| transaction.result).collect();
     Effects {
-        results: output.outputs.iter().map(|transaction| transaction.result).collect(),
-        leaves: output.outputs.iter().map(|transaction| transaction.leaf).collect(),
+        leaves: TransactionResult::leaves(&results),
+        results,
         changes: written.map(KeyChange::from).collect(),
         difference: output.difference,
         first: output.first,

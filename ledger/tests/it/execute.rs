@@ -4,7 +4,8 @@ use fixture::{delete, put, require};
 use model::Model;
 use proptest::prelude::*;
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_ledger::execute::{ExecutionProgress, execute, replay_boundary};
+use quipu_ledger::block::Block;
+use quipu_ledger::execute::{ExecutionProgress, execute, execute_with, replay_boundary};
 use quipu_ledger::limits::REPLAY_PURGE_STEP_MS;
 use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::result::{Outcome, Reason};
@@ -12,6 +13,7 @@ use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::SignedTransaction;
 
 use crate::generated::maps::Maps;
+use crate::generated::threads::Threads;
 use crate::{fixture, model};
 
 proptest! {
@@ -36,6 +38,33 @@ proptest! {
             let recent: Vec<_> = maps.recent.iter().map(|entry| (entry.expires_at, entry.id)).collect();
             prop_assert_eq!(recent, model.recent());
         }
+    }
+}
+
+/// The keys fill several batches of the state hash. Many agree in their first 16 bytes, or differ only in trailing
+/// zeros. The second block overwrites them.
+#[test]
+fn decoded_blocks_with_many_similar_keys_come_out_as_in_the_naive_model() {
+    let (membership, blocks) = model::chain_in(2, fixture::membership(1), &[]);
+    let (mut model, mut maps) = (Model::new(&blocks[0]), Maps::default());
+    let mut progress = ExecutionProgress::genesis();
+    let mut tip = ChainTip::genesis(&blocks[0]).unwrap();
+    let write = |number: usize| {
+        let key = format!("{}{}", "k".repeat(1 + number % 23), "\0".repeat(number % 3));
+        put(["default", "audit"][number % 2], &key, &"v".repeat(number * 7))
+    };
+    for round in 1..=2 {
+        let transaction = |first| by(&tip, 1, NOW.plus(round), (first..200).step_by(50).map(write).collect());
+        let block = fixture::next(&tip, fixture::transactions_of((0..50).map(transaction).collect()));
+        assert_eq!(Block::decode(&block.encode()).unwrap(), block);
+        let effects = execute(&maps, &block, &membership).unwrap();
+        assert_eq!(execute_with(&Threads(3), &maps, &block, &membership).unwrap(), effects);
+        assert_eq!(effects.changes.len(), 23 * 3 * 2);
+        assert_eq!(effects.results, model.execute(&block, &membership));
+        maps.take(&block, &effects);
+        progress = progress.after(&effects, maps.root());
+        assert_eq!(progress.executed, model.last());
+        tip = tip.extend(&block).unwrap();
     }
 }
 

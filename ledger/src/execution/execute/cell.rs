@@ -8,6 +8,10 @@ use super::KeyWrite;
 use crate::chain::operation::{Condition, Version};
 use crate::chain::state::{DigestMode, PriorValue, StateKey, StoredRef};
 
+/// The number of cells for one call of [`update_state_hash`]: enough to hash in parallel lanes, and few enough to keep
+/// the threads evenly loaded.
+pub(super) const HASH_BATCH_SIZE: usize = 32;
+
 /// The working state of one key during the execution of a block.
 pub(super) struct KeyCell<'b> {
     pub(super) key: StateKey,
@@ -67,19 +71,22 @@ impl<'b> KeyCell<'b> {
         }
         holds
     }
+}
 
-    /// If the key was written, removes its old value from `difference` and adds its new one.
-    pub(super) fn update_state_hash(&self, digest_mode: DigestMode, difference: &mut LtHash) {
-        if self.written.is_empty() {
-            return;
-        }
-        if let Some(before) = &self.before {
-            difference.remove_element(&before.element(&self.key));
-        }
-        if let Some(now) = self.last_written() {
-            difference.add_element(&digest_mode.element(&self.key, now));
-        }
+/// For each of `cells` that was written, removes its old value from `difference` and adds its new one.
+pub(super) fn update_state_hash<'c>(
+    cells: impl Iterator<Item = &'c KeyCell<'c>>,
+    digest_mode: DigestMode,
+    difference: &mut LtHash,
+) {
+    let (mut removed, mut entries) = (Vec::new(), Vec::new());
+    for cell in cells.filter(|cell| !cell.written.is_empty()) {
+        removed.extend(cell.before.as_ref().map(|before| before.element(&cell.key)));
+        entries.extend(cell.last_written().map(|stored| (&cell.key, stored)));
     }
+    let added = digest_mode.elements(&entries);
+    difference.remove(&Vec::from_iter(removed.iter().map(Vec::as_slice)));
+    difference.add(&Vec::from_iter(added.iter().map(Vec::as_slice)));
 }
 
 /// The value of a key as a transaction sees it.
@@ -153,6 +160,8 @@ pub(super) struct WriteBuffer<'b> {
     version: Version,
     /// For each written cell: its index, the last operation that wrote it, and the value.
     writes: Vec<(usize, u32, NewValue<'b>)>,
+    /// For each cell, where in `writes` it was last put. This is never cleared, so that entry may now be another cell's.
+    positions: Vec<usize>,
 }
 
 impl<'b> WriteBuffer<'b> {
@@ -160,6 +169,13 @@ impl<'b> WriteBuffer<'b> {
     pub(super) fn reset(&mut self, version: Version) {
         self.version = version;
         self.writes.clear();
+    }
+
+    /// The index of the cell's entry in `writes`, if this transaction has written it.
+    fn position(&self, cell: usize) -> Option<usize> {
+        let position = *self.positions.get(cell)?;
+        let (written, ..) = self.writes.get(position)?;
+        (*written == cell).then_some(position)
     }
 
     /// Calls `read` with a key's current value, taking the buffered writes into account.
@@ -170,7 +186,7 @@ impl<'b> WriteBuffer<'b> {
         read: impl FnOnce(Option<CurrentValue<'_>>) -> R,
     ) -> R {
         let version = self.version;
-        match self.writes.iter().find(|(written, ..)| *written == cell) {
+        match self.position(cell).and_then(|at| self.writes.get(at)) {
             Some((_, _, value)) => read(
                 value
                     .bytes()
@@ -188,7 +204,7 @@ impl<'b> WriteBuffer<'b> {
         condition: &'b Condition,
         digest_mode: DigestMode,
     ) -> bool {
-        if self.writes.iter().any(|(written, ..)| *written == cell) {
+        if self.position(cell).is_some() {
             return self.read(cells, cell, |current| is_satisfied(condition, current, digest_mode));
         }
         cells
@@ -197,10 +213,15 @@ impl<'b> WriteBuffer<'b> {
     }
 
     pub(super) fn write(&mut self, cell: usize, operation: u32, value: NewValue<'b>) {
-        match self.writes.iter_mut().find(|(written, ..)| *written == cell) {
-            Some(earlier) => *earlier = (cell, operation, value),
-            None => self.writes.push((cell, operation, value)),
+        if let Some(earlier) = self.position(cell).and_then(|at| self.writes.get_mut(at)) {
+            *earlier = (cell, operation, value);
+            return;
         }
+        match self.positions.get_mut(cell) {
+            Some(position) => *position = self.writes.len(),
+            None => self.positions.resize(cell.saturating_add(1), self.writes.len()),
+        }
+        self.writes.push((cell, operation, value));
     }
 
     pub(super) fn commit(&mut self, cells: &mut impl KeyCells<'b>) {

@@ -10,7 +10,7 @@
 use parking_lot::Mutex;
 use quipu_crypto::lthash::LtHash;
 
-use super::cell::{KeyCell, KeyCells, WriteBuffer};
+use super::cell::{HASH_BATCH_SIZE, KeyCell, KeyCells, WriteBuffer, update_state_hash};
 use super::locks::Locks;
 use super::plan::{ExecutionPlan, RunOutput};
 use super::sync::{AtomicUsize, Ordering};
@@ -128,12 +128,17 @@ pub(super) fn run_parallel<'b>(
                 outputs.push((number, plan.execute_transaction(planned, &mut cells, &mut buffer)));
             }
         };
+        // No transaction needs a cell after its final release, so it can stay locked until its batch is hashed.
+        let mut finished = Vec::with_capacity(HASH_BATCH_SIZE);
         let on_final_release = |slot: usize| {
-            cells
-                .as_slice()
-                .visit(slot, |slot| slot.update_state_hash(plan.digest_mode, &mut difference));
+            finished.extend(cells.get(slot).map(Mutex::lock));
+            if finished.len() == HASH_BATCH_SIZE {
+                update_state_hash(finished.iter().map(|cell| &**cell), plan.digest_mode, &mut difference);
+                finished.clear();
+            }
         };
         locks.work(run, on_final_release);
+        update_state_hash(finished.iter().map(|cell| &**cell), plan.digest_mode, &mut difference);
         let mut done = done.lock();
         done.0.append(&mut outputs);
         done.1.combine(&difference);

@@ -5,9 +5,9 @@
 //! which touches only the transaction's own keys. The membership is constant within a block, so reading it needs no
 //! lock.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
-use quipu_crypto::hash::Hash;
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::lthash::LtHash;
 
@@ -69,21 +69,26 @@ impl BlockKeys {
     /// Returns the distinct keys in sorted order, which is also the order of the cells.
     pub(super) fn collect(block: &Block, rules: &BlockRules<'_>) -> (Vec<StateKey>, Self) {
         let operations = block.transactions().iter().flat_map(|tx| &tx.body().operations);
-        let given = operations.map(|operation| (operation.namespace().as_str(), operation.key()));
+        let given = operations.map(|operation| (operation.namespace().as_str().as_bytes(), operation.key()));
         let derived = rules.operations.iter().flat_map(|ruled| &ruled.rule.keys);
-        let named = given.chain(derived.map(|key| (key.namespace(), key.key())));
-        // The length first, as in the order of `StateKey`.
-        let mut sorted: Vec<_> = named.map(|(name, key)| (name.len(), name, key)).zip(0..).collect();
-        sorted.sort_unstable();
-        let mut operands = vec![0; sorted.len()];
-        let mut keys: Vec<StateKey> = Vec::with_capacity(sorted.len());
-        let mut last = None;
-        for (named @ (_, namespace, key), at) in sorted {
-            if last.replace(named) != Some(named) {
-                keys.push(StateKey::from_parts(namespace, key));
-            }
-            if let Some(operand) = operands.get_mut::<usize>(at) {
-                *operand = keys.len().saturating_sub(1);
+        let mut namespaces = BTreeMap::<_, Vec<_>>::new();
+        for (at, (namespace, key)) in given.chain(derived.map(StateKey::parts)).enumerate() {
+            // The length first, as in the order of `StateKey`.
+            let uses = namespaces.entry((namespace.len(), namespace)).or_default();
+            uses.push(((head(key), key), at));
+        }
+        let mut operands = vec![0; namespaces.values().map(Vec::len).sum()];
+        let mut keys: Vec<StateKey> = Vec::with_capacity(operands.len());
+        for ((_, namespace), mut uses) in namespaces {
+            uses.sort_unstable_by_key(|(headed, _)| *headed);
+            let mut last = None;
+            for (headed @ (_, key), at) in uses {
+                if last.replace(headed) != Some(headed) {
+                    keys.push(StateKey::from_parts(namespace, key));
+                }
+                if let Some(operand) = operands.get_mut(at) {
+                    *operand = keys.len().saturating_sub(1);
+                }
             }
         }
         let split = |ruled: &RuledOperation| operands.split_off(operands.len().saturating_sub(ruled.rule.keys.len()));
@@ -125,10 +130,9 @@ pub(super) struct PlannedTransaction<'b> {
     upgrade: Option<UpgradeOutcome>,
 }
 
-/// The result of a transaction, with its Merkle leaf.
+/// The result of a transaction, with the precise cause if a policy refused it.
 pub(super) struct TransactionOutput {
     pub(super) result: TransactionResult,
-    pub(super) leaf: Hash,
     pub(super) detail: Option<Detail>,
 }
 
@@ -295,7 +299,6 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         };
         TransactionOutput {
             result,
-            leaf: result.leaf(),
             detail: failure.and_then(|failure| failure.detail),
         }
     }
@@ -423,10 +426,18 @@ impl<'b> PlannedTransaction<'b> {
     }
 }
 
+/// The first 16 bytes as a number, padded with zeros. Different heads are ordered like their byte strings, and are much
+/// cheaper to compare.
+fn head(bytes: &[u8]) -> u128 {
+    let mut head = [0; 16];
+    head.iter_mut().zip(bytes).for_each(|(to, from)| *to = *from);
+    u128::from_be_bytes(head)
+}
+
 /// Returns, for each id, whether it also occurs earlier in the block, with any outcome.
 fn mark_duplicates(ids: &[ReplayKey]) -> Vec<bool> {
     let mut sorted: Vec<(&ReplayKey, usize)> = ids.iter().zip(0..).collect();
-    sorted.sort_unstable_by_key(|(entry, at)| (entry.id, *at));
+    sorted.sort_unstable_by_key(|(entry, at)| (head(entry.id.0.as_bytes()), &entry.id, *at));
     let mut repeated = vec![false; ids.len()];
     for pair in sorted.windows(2) {
         let [(before, _), (entry, at)] = pair else { continue };

@@ -7,12 +7,13 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
 use super::{ActiveEntry, JournalEntry, KeyLink};
 use crate::chain::change::KeyChange;
 use crate::chain::operation::Version;
-use crate::chain::state::{StateKey, value_hash};
+use crate::chain::state::{StateKey, value_hashes};
 
 /// Lookup of the journal's active entries as they are before a block.
 pub trait ActiveEntries {
@@ -86,15 +87,18 @@ pub fn entries_for_block<P: ActiveEntries>(
     let existing = changes.iter().filter(|change| change.before.is_some());
     let existing: Vec<&StateKey> = existing.map(|change| &change.key).collect();
     let mut before = active_entries.places(&existing)?.into_iter();
+    let values: Vec<&[u8]> = changes.iter().filter_map(|change| Some(change.after?.value)).collect();
+    let mut hashes = value_hashes(&values).into_iter();
     let mut builder = EntryBuilder {
         active_entries,
         height,
-        entries: Vec::with_capacity(changes.len()),
+        // A change has at most two entries: its key's and its predecessor's.
+        entries: Vec::with_capacity(changes.len().saturating_mul(2)),
         last: None,
     };
     for change in changes {
         let active = change.before.as_ref().and_then(|_| before.next()).flatten();
-        builder.apply(change, active)?;
+        builder.apply(change, active, change.after.and_then(|_| hashes.next()))?;
     }
     Ok(builder.entries)
 }
@@ -109,9 +113,14 @@ struct EntryBuilder<'p, P> {
 }
 
 impl<P: ActiveEntries> EntryBuilder<'_, P> {
-    fn apply(&mut self, change: &KeyChange<'_>, before: Option<ActiveEntry>) -> Result<(), P::Error> {
+    /// Adds the entries for one change. `value` is the hash of its new value.
+    fn apply(
+        &mut self,
+        change: &KeyChange<'_>,
+        before: Option<ActiveEntry>,
+        value: Option<Hash>,
+    ) -> Result<(), P::Error> {
         let key = &change.key;
-        let value = change.after.map(|stored| value_hash(stored.value));
         let supersedes = before.as_ref().map(|active| active.index);
         let (next, since) = match (before, value.is_some()) {
             (Some(ActiveEntry { link, .. }), true) => (link.next, link.since),
