@@ -50,7 +50,7 @@ fn decoded_blocks_with_many_similar_keys_come_out_as_in_the_naive_model() {
     let mut progress = ExecutionProgress::genesis();
     let mut tip = ChainTip::genesis(&blocks[0]).unwrap();
     let write = |number: usize| {
-        let key = format!("{}{}", "k".repeat(1 + number % 23), "\0".repeat(number % 3));
+        let key = format!("{}z{}", "k".repeat(number % 23), "\0".repeat(number % 3));
         put(["default", "audit"][number % 2], &key, &"v".repeat(number * 7))
     };
     for round in 1..=2 {
