@@ -8,6 +8,7 @@ mod archive;
 mod deny;
 mod extra;
 pub mod http;
+mod index;
 mod inherit;
 mod invalid;
 pub mod node_dir;
@@ -29,6 +30,7 @@ use serde::{Deserialize, Serialize};
 pub use self::admin::AdminConfig;
 pub use self::archive::{ArchiveConfig, CredentialsKind};
 pub use self::extra::ExtraSections;
+pub use self::index::IndexConfig;
 pub use self::inherit::{NewConfig, NodeSettings};
 pub(crate) use self::invalid::InvalidSetting;
 pub use self::proxy::Proxy;
@@ -118,8 +120,7 @@ pub enum LogFormat {
 pub struct MemoryConfig {
     /// Size of the block cache, in MiB.
     pub cache_mib: usize,
-    /// Total size of the write buffers (memtables), which hold data not yet flushed to a table file, in MiB. Recent
-    /// changes wait in an overlay of an eighth of that size, up to 16 MiB.
+    /// Total size of the write buffers (memtables), which hold data not yet flushed to a table file, in MiB.
     pub write_buffers_mib: usize,
 }
 

@@ -415,6 +415,7 @@ fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError>
         }
         .map_err(|error| store_error(error.to_string()))?
     };
+    store.set_index_memory(prepared.extra.index.memory());
     if store.network() != network {
         return Err(store_error(format!(
             "it belongs to network {}, but the genesis file is for network {network}",

@@ -49,6 +49,12 @@ impl StateKey {
         Ok(Self(bytes.to_vec()))
     }
 
+    /// Like [`Self::from_bytes`], for bytes that are known to be valid.
+    #[cfg(feature = "store")]
+    pub(crate) fn from_valid_bytes(bytes: &[u8]) -> Self {
+        Self(bytes.to_vec())
+    }
+
     /// The name of the namespace.
     #[must_use]
     pub fn namespace(&self) -> &str {

@@ -170,7 +170,7 @@ fn audit_copy(
     audit.executed_height = stored_at;
     audit.report.executed = audit.executed_height.unwrap_or_default();
     audit.verify_blocks()?;
-    audit.check_side_data();
+    audit.check_side_data()?;
     if audit.chain_findings.is_empty() {
         let (upgrades, certified) = (&audit.upgrades, audit.report.certified);
         let note = upgrades.check_unconfirmed(copy, &audit.ancestors, &audit.tip, certified)?;

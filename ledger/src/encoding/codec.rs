@@ -54,8 +54,15 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
 /// See [`encode`].
 #[must_use]
 pub fn encode_sized<T: Serialize + ?Sized>(value: &T, length: usize) -> Vec<u8> {
-    match postcard::to_extend(value, Vec::with_capacity(length)) {
-        Ok(bytes) => bytes,
+    let mut bytes = Vec::with_capacity(length);
+    encode_into(value, &mut bytes);
+    bytes
+}
+
+/// Like [`encode`], but appends to `buffer`.
+pub(crate) fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) {
+    match postcard::to_extend(value, std::mem::take(buffer)) {
+        Ok(bytes) => *buffer = bytes,
         Err(error) => unreachable!("postcard encodes every type of the ledger: {error}"),
     }
 }

@@ -17,7 +17,7 @@ use quipu_crypto::id::Height;
 use quipu_crypto::merkle;
 use serde::{Deserialize, Serialize};
 #[cfg(feature = "store")]
-pub(crate) use subtrees::subtree_of;
+pub(crate) use subtrees::{AppendedEntry, subtree_of};
 pub use subtrees::{Journal, SUBTREE_ENTRIES, Subtree, state_root};
 
 use crate::chain::operation::Version;

@@ -15,9 +15,10 @@ mod checkpoint;
 pub(crate) mod db;
 mod error;
 mod ingest;
+pub(crate) mod journal;
 pub(crate) mod level;
 mod log;
-pub(crate) mod replay;
+mod migrate;
 pub mod schema;
 pub(crate) mod state;
 
@@ -45,13 +46,14 @@ pub use log::uncached_reader::{OnDisk, UncachedReader};
 use parking_lot::Mutex;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId, TimeMs};
-pub(crate) use replay::write_only::{RecordChecksums, WriteOnlyPolicy};
 use rocksdb::WriteBatch;
-use schema::{FORMAT_VERSION, Family, RequiredLevel, meta};
-pub(crate) use state::batch::{DerivedReader, RawRecord, RecordIter};
+use schema::{Family, RUNS_FORMAT_VERSION, RequiredLevel, meta};
 pub use state::exec_pool::ExecutionPool;
 pub use state::executor::{ExecutedBlock, Executor};
-pub use state::view::{FoundTransaction, HistoryItem, Page, RawRecords, ReadView};
+pub(crate) use state::raw_records::RawRecord;
+pub use state::raw_records::RawRecords;
+pub use state::view::{FoundTransaction, HistoryItem, Page, ReadView};
+pub(crate) use state::write_only::{RecordChecksums, WriteOnlyPolicy};
 
 use crate::chain::block::{Block, ExecutionCommitment, Header};
 use crate::chain::membership::Membership;
@@ -69,6 +71,7 @@ struct StoreInner {
     database: Arc<Database>,
     /// None if the store is read-only.
     compactor: Option<Compactor>,
+    index: journal::SharedIndex,
     network: NetworkId,
     incarnation: Incarnation,
     /// The last block of the log, and the last executed height.
@@ -138,7 +141,7 @@ impl Store {
         }
         let mut batch = WriteBatch::default();
         let family = database.family(Family::Meta)?;
-        batch.put_cf(family, meta::FORMAT, FORMAT_VERSION.to_be_bytes());
+        batch.put_cf(family, meta::FORMAT, RUNS_FORMAT_VERSION.to_be_bytes());
         batch.put_cf(family, meta::NETWORK, network.0.as_bytes());
         batch.put_cf(family, meta::INCARNATION, incarnation.0);
         log::put_block(&database, &mut batch, genesis)?;
@@ -164,7 +167,8 @@ impl Store {
         Self::load(Database::open(dir, options, &OpenMode::Write)?, options)
     }
 
-    /// Opens the store in `dir` read-only. RocksDB's info log goes to `scratch`, so nothing is written into `dir`.
+    /// Opens the store in `dir` read-only. Nothing is written into `dir`: RocksDB's info log goes to `scratch`, and so
+    /// does the index of the state journal, which the first state proof builds.
     ///
     /// # Errors
     /// Like [`Self::open`], except that use by another process is not detected.
@@ -178,7 +182,7 @@ impl Store {
         match database.format()? {
             Some(found) if schema::is_known_format(found) => {}
             Some(found) => {
-                let known = FORMAT_VERSION;
+                let known = RUNS_FORMAT_VERSION;
                 return Err(OpenError::Format {
                     dir: dir(),
                     found,
@@ -205,6 +209,7 @@ impl Store {
         let compactor = database.is_writable().then(|| Compactor::start(&database, trigger));
         let inner = Arc::new(StoreInner {
             compactor: compactor.transpose()?,
+            index: journal::SharedIndex::default(),
             network: NetworkId(required(network, Family::Meta, meta::NETWORK)?),
             incarnation: required(incarnation, Family::Meta, meta::INCARNATION)?,
             position: Mutex::new(StorePosition {
@@ -293,6 +298,7 @@ impl Store {
     /// If the flush fails.
     pub fn close(&self) -> Result<(), StoreError> {
         self.flush()?;
+        self.save_index();
         self.0.poison.get_or_init(|| "it is closed".to_owned());
         if let Some(compactor) = &self.0.compactor {
             compactor.stop();

@@ -11,11 +11,11 @@ use toml::Spanned;
 use toml::de::{DeTable, Deserializer};
 
 use super::invalid::{InvalidSetting, SyntaxError};
-use super::{ArchiveConfig, ConfigFile, Timing};
+use super::{ArchiveConfig, ConfigFile, IndexConfig, Timing};
 use crate::config::Proxy;
 
 /// The name of each field of [`ExtraSections`].
-const SECTIONS: &[&str] = &["engine", "deny", "timing", "proxy", "archive"];
+const SECTIONS: &[&str] = &["engine", "deny", "timing", "proxy", "index", "archive"];
 
 /// The top-level entries of `node.toml` that [`ConfigFile`] does not have. Each is optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +34,8 @@ pub struct ExtraSections {
     pub timing: Timing,
     /// Reverse proxies in front of the HTTP API.
     pub proxy: Proxy,
+    /// The key index.
+    pub index: IndexConfig,
     /// The archive of old blocks, if the node has one.
     pub archive: Option<ArchiveConfig>,
 }

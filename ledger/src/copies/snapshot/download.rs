@@ -83,6 +83,7 @@ impl SnapshotDownload {
             Some(store) => store,
             None => create_staging_store(&store_dir, current, options)?,
         };
+        store.set_index_memory(current.index_memory());
         let base = match store.gap() {
             Some(gap) => gap.first.previous().unwrap_or_default(),
             None => store.view()?.height(),
@@ -237,6 +238,7 @@ impl SnapshotDownload {
         }
         self.store.copy_raft_state(&current)?;
         self.store.flush()?;
+        self.store.save_index();
         let Self {
             dir, store, backfill, ..
         } = self;
@@ -361,7 +363,12 @@ fn create_staging_store(store_dir: &Path, current: &Store, options: &StoreOption
         current.checkpoint(store_dir)?;
         Store::open_with(store_dir, options)?
     };
-    let executed = Executor::open(&store)?.executed().height;
+    // An executor is opened only for block 0, because it would index a journal that the snapshot replaces.
+    let executed = store.view()?.executed();
+    let executed = match executed {
+        Some(executed) => executed.height,
+        None => Executor::open(&store)?.executed().height,
+    };
     let from = executed.next();
     store.write_log(&[LogChange::Truncate { from }], true)?;
     // Derived data bypasses the WAL. Without a flush, a crash would lose block 0's records, which are never recreated.

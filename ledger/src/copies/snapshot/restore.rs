@@ -10,7 +10,6 @@ use std::io::{self, ErrorKind};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::lthash::LtHash;
-use quipu_crypto::merkle::Frontier;
 
 use super::backfill::{expect_block, header};
 use super::chunk::Chunk;
@@ -87,15 +86,15 @@ impl SnapshotDownload {
         self.store().set_computed_from(Height::ZERO)?;
         // Record the executed height only after these checks, so that a rejected state is never marked as executed.
         self.store().set_executed(executed, &lthash)?;
-        let mut executor = Executor::open_unverified(self.store(), pool, governance)?;
-        let is_valid = match self.execute_to(&mut executor, certified.height) {
-            Ok(()) => executor.executed() == certified,
+        let executor = Executor::open_unverified(self.store(), pool, governance)
+            .and_then(|mut executor| self.execute_to(&mut executor, certified.height).map(|()| executor));
+        let confirmed = match executor {
+            Ok(executor) => (executor.executed() == certified).then_some(executor),
             // Inconsistent records must come from the snapshot: disk corruption would fail a checksum first.
-            Err(StoreError::DamagedRecord { .. }) => false,
+            Err(StoreError::DamagedRecord { .. }) => None,
             Err(error) => return Err(error.into()),
         };
-        if !is_valid {
-            drop(executor);
+        let Some(mut executor) = confirmed else {
             // At a level that this program does not implement, a true state can fail too. The upgrade's block decides.
             let misbehaviour = match unimplemented {
                 None => Ok(misbehaviour),
@@ -110,7 +109,7 @@ impl SnapshotDownload {
             let mut download = self.reset_staging_store(current, options)?;
             download.forget_manifest()?;
             return Ok(RestoreOutcome::Deceived(download, signed, misbehaviour?));
-        }
+        };
         if let Some(upgrade) = unimplemented {
             return Err(StoreError::upgrade_needed(upgrade).into());
         }
@@ -224,7 +223,7 @@ impl SnapshotDownload {
 
     /// Rebuilds the state journal from its entries. Returns the state root, or `None` if the entries are invalid.
     fn load_journal(&self, chunks: &[Hash], height: Height) -> Result<Option<Hash>, StateSyncError> {
-        let mut journal = Journal::restore(Vec::new(), Frontier::new());
+        let mut journal = Journal::empty();
         for hash in chunks {
             let Ok(entries) = Chunk::decode_entries(&self.read_chunk(*hash)?) else {
                 return Ok(None);

@@ -16,13 +16,13 @@ use super::report::{Level, VerifyError, VerifyPhase, VerifyProgress};
 use super::source::{BlockSource, DecodedBlock};
 use super::upgrades::computed_from;
 use crate::storage::store::schema::{Family, is_computed_below};
-use crate::storage::store::{DerivedReader, RecordChecksums};
+use crate::storage::store::{RecordChecksums, Store};
 
 /// Whether the copy's records in `family` match the `expected` checksum. `replay` reads the records that the replay
 /// kept.
 pub(super) fn checksum_matches(
     copy: &RawStore,
-    replay: DerivedReader<'_>,
+    replay: &Store,
     expected: &RecordChecksums,
     family: Family,
 ) -> Result<bool, VerifyError> {

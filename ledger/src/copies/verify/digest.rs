@@ -1,34 +1,34 @@
 //! Recomputation of the state digest from stored records, for a state that no replay has confirmed.
 //!
-//! Execution may read prior values from `places` instead of `state`, so a digest is returned only if the two agree on
-//! every key, version and value hash.
+//! Execution may read prior values from the journal instead of `state`, so the two must agree on every
+//! key, version and value hash.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::lthash::LtHash;
 
 use super::report::{AuditFinding, FindingKind};
 use crate::chain::block::Header;
-use crate::chain::membership::Membership;
 use crate::chain::state::{StateKey, StoredValue, value_hash};
-use crate::storage::store::RawRecord;
 use crate::storage::store::schema::{Family, decode_place, decode_state_value};
+use crate::storage::store::{RawRecord, RawRecords, StoreError};
 
-/// Computes the state digest under the settings in this header and membership. The inner result is a finding if a
-/// record is invalid. `records` must read a column family in key order.
-pub(super) fn compute<E, R: Iterator<Item = Result<RawRecord, E>>>(
-    (header, membership): (&Header, &Membership),
-    records: impl Fn(Family) -> Result<R, E>,
-) -> Result<Result<Hash, AuditFinding>, E> {
+/// Computes the state digest in the format of `header`. The inner result is a finding if a record is invalid. `places` has
+/// the journal's active entries, if `state` is to be compared with them.
+pub(super) fn compute(
+    header: &Header,
+    state: impl Iterator<Item = Result<RawRecord, StoreError>>,
+    places: Option<RawRecords<'_>>,
+) -> Result<Result<Hash, AuditFinding>, StoreError> {
     let changed = |family: Family, key: &[u8], what: &str| {
         Ok(Err(
             FindingKind::ChangedRecord.at_key(format!("{}/{}", family.name(), key.escape_ascii()), what)
         ))
     };
-    let has_journal = membership.parameters.state_proofs;
-    let is_not_sentinel = |place: &Result<RawRecord, E>| !place.as_ref().is_ok_and(|(key, _)| key.is_empty());
-    let mut places = records(Family::Places)?.filter(is_not_sentinel);
+    let has_journal = places.is_some();
+    let is_not_sentinel = |place: &Result<RawRecord, StoreError>| !place.as_ref().is_ok_and(|(key, _)| key.is_empty());
+    let mut places = places.into_iter().flatten().filter(is_not_sentinel);
     let mut lthash = LtHash::new();
-    for record in records(Family::State)? {
+    for record in state {
         let (bytes, value) = record?;
         let (Ok(key), Ok(stored)) = (StateKey::from_bytes(&bytes), decode_state_value(&value)) else {
             return changed(Family::State, &bytes, "is not a valid state record");

@@ -4,13 +4,12 @@
 //! the election votes in absent bodies. Such a chain cannot be replayed, so the results chain and the state digest are
 //! compared with the commitments in the headers instead. The report lists what remains unchecked.
 
-use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 
 use super::digest;
-use super::raw_store::{RawCursor, RawStore};
-use super::records::{Findings, height_in_meta};
-use super::report::{AuditFinding, FindingKind, FindingLocation};
+use super::raw_store::RawStore;
+use super::records::{self, Findings, height_in_meta};
+use super::report::{AuditFinding, FindingKind, FindingLocation, VerifyError};
 use super::side_data::last_height;
 use crate::chain::block::{Block, ExecutionCommitment, Header};
 use crate::chain::membership::Membership;
@@ -18,8 +17,9 @@ use crate::chain::result::{self, TransactionResult};
 use crate::chain::rules::{Ancestors, ChainTip};
 use crate::chain::transaction::SignedTransaction;
 use crate::encoding::codec;
-use crate::storage::store::Gap;
+use crate::storage::store::journal::JournalIndex;
 use crate::storage::store::schema::{Family, ResultsRecord, decode_results_record, height_key, meta};
+use crate::storage::store::{Gap, RawRecords, Store, StoreError};
 
 /// The ranges of bodies that a copy declares absent.
 #[derive(Clone, Copy, Debug, Default)]
@@ -92,7 +92,7 @@ pub(super) fn check_results(copy: &RawStore, block: &Block) -> Option<AuditFindi
     let parent = stored_results(copy, height.previous()?)?;
     let changed = |what: &str| Some(FindingKind::ChangedRecord.at_height(height, format!("its results record {what}")));
     let Some(found) = stored_results(copy, height) else {
-        let executed = stored_executed_height(copy);
+        let executed = stored_commitment(copy).unwrap_or_default().height;
         return (height <= executed)
             .then(|| FindingKind::MissingRecord.at_height(height, "its results record is missing"));
     };
@@ -123,32 +123,68 @@ pub(super) fn check_commitment(copy: &RawStore, header: &Header) -> Option<Audit
     })
 }
 
-/// Checks the state's digest against the stored one and against the headers. Returns a note for the report if no header
-/// commits to it.
+/// Checks the state and its journal against the stored commitment, and that against the headers. Returns a note for the
+/// report if no header commits to the state.
 pub(super) fn check_state(
     copy: &RawStore,
     chain: &dyn Ancestors,
     tip: &ChainTip,
     findings: &mut Findings,
-) -> Option<String> {
-    let executed: ExecutionCommitment = codec::decode(&copy.get(Family::Meta, meta::EXECUTED).ok()??, 256).ok()?;
-    let records = |family| copy.cursor(family).map(RawCursor::records);
-    match digest::compute((tip.header(), tip.membership()), records) {
-        Ok(Ok(digest)) if digest == executed.state_digest => {}
-        Ok(Ok(_)) => findings.push(FindingKind::ChangedRecord.at(
-            FindingLocation::Copy,
-            "the state does not have the digest that is stored with it: a value was changed, added or removed",
-        )),
+) -> Result<Option<String>, VerifyError> {
+    let Some(executed) = stored_commitment(copy) else {
+        return Ok(None);
+    };
+    match checked_journal(copy, tip, &executed) {
+        Ok(Ok(index)) => {
+            for family in [Family::Places, Family::Pieces] {
+                records::compare(copy, family, || Ok(RawRecords::derived(family, &index)), findings)?;
+            }
+        }
         Ok(Err(finding)) => findings.push(finding),
+        Err(error @ StoreError::System { .. }) => return Err(records::scratch_store_error(&error)),
         Err(error) => findings
             .push(FindingKind::DamagedDatabase.at(FindingLocation::Copy, format!("the state cannot be read: {error}"))),
     }
+    Ok(check_against_headers(chain, executed, findings))
+}
+
+/// Indexes the copy's journal. The inner result is a finding unless the journal, the state and `executed` agree.
+fn checked_journal(
+    copy: &RawStore,
+    tip: &ChainTip,
+    executed: &ExecutionCommitment,
+) -> Result<Result<JournalIndex, AuditFinding>, StoreError> {
+    let records = |family| copy.records(family).map(|record| Ok(record?));
+    let changed = |what: &str| Err(FindingKind::ChangedRecord.at(FindingLocation::Copy, what));
+    let index = JournalIndex::of(records(Family::Journal), &copy.scratch, Store::DEFAULT_INDEX_MEMORY)?;
+    let has_journal = tip.membership().parameters.state_proofs;
+    if !index.matches(has_journal.then_some(*executed)) {
+        return Ok(changed(
+            "the state journal does not have the root that is stored with it: an entry was changed, added or removed",
+        ));
+    }
+    let places = has_journal.then(|| RawRecords::derived(Family::Places, &index));
+    let digest = digest::compute(tip.header(), records(Family::State), places)?;
+    Ok(match digest {
+        Ok(digest) if digest == executed.state_digest => Ok(index),
+        Ok(_) => {
+            changed("the state does not have the digest that is stored with it: a value was changed, added or removed")
+        }
+        Err(finding) => Err(finding),
+    })
+}
+
+fn check_against_headers(
+    chain: &dyn Ancestors,
+    executed: ExecutionCommitment,
+    findings: &mut Findings,
+) -> Option<String> {
     // Find a header that commits to this height. Failing that, an earlier commitment will do if only empty blocks
     // follow it.
     let mut height = executed.height.next();
     while let Some((_, header)) = chain.header(height) {
         if header.executed.height == executed.height {
-            return compare_digest(header.executed.state_digest, &executed, findings);
+            return compare_digest(&header.executed, &executed, findings);
         }
         if header.executed.height > executed.height {
             break;
@@ -167,7 +203,7 @@ pub(super) fn check_state(
         }
         height = height.previous()?;
     }
-    compare_digest(last.executed.state_digest, &executed, findings)
+    compare_digest(&last.executed, &executed, findings)
 }
 
 /// Reports header-only blocks up to `last_without_body` that no certificate covers. Without the election votes, a
@@ -189,8 +225,14 @@ pub(super) fn report_not_certified(
     ))
 }
 
-fn compare_digest(expected: Hash, executed: &ExecutionCommitment, findings: &mut Findings) -> Option<String> {
-    if expected != executed.state_digest {
+fn compare_digest(
+    expected: &ExecutionCommitment,
+    executed: &ExecutionCommitment,
+    findings: &mut Findings,
+) -> Option<String> {
+    // The commitment of block 0 has no state root.
+    let has_other_root = expected.height > Height::ZERO && expected.state_root != executed.state_root;
+    if expected.state_digest != executed.state_digest || has_other_root {
         let detail = "the stored state after this block does not match the digest in the headers";
         findings.push(FindingKind::WrongExecuted.at_height(executed.height, detail));
     }
@@ -202,8 +244,6 @@ pub(super) fn stored_results(copy: &RawStore, height: Height) -> Option<ResultsR
     decode_results_record(&bytes).ok()
 }
 
-fn stored_executed_height(copy: &RawStore) -> Height {
-    let executed = copy.get(Family::Meta, meta::EXECUTED).ok().flatten();
-    let executed = executed.and_then(|bytes| codec::decode::<ExecutionCommitment>(&bytes, 256).ok());
-    executed.map_or(Height::ZERO, |executed| executed.height)
+fn stored_commitment(copy: &RawStore) -> Option<ExecutionCommitment> {
+    codec::decode(&copy.get(Family::Meta, meta::EXECUTED).ok()??, 256).ok()
 }

@@ -15,8 +15,9 @@ use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Options, ReadOptions};
 
 use super::report::{AuditFinding, FindingKind, FindingLocation, VerifyError};
 use crate::storage::store::db::open_files;
-use crate::storage::store::schema::{FORMAT_VERSION, Family, is_known_format, meta};
-use crate::storage::store::{FamilyScan, RawRecord, ScanSource, is_environmental};
+use crate::storage::store::journal::runs;
+use crate::storage::store::schema::{Family, RUNS_FORMAT_VERSION, has_runs, is_known_format, meta};
+use crate::storage::store::{FamilyScan, RawRecord, ScanSource, StoreError, is_environmental};
 
 /// The size limit of `CURRENT`, which holds one file name and which RocksDB reads into memory in full.
 const MAX_CURRENT_BYTES: u64 = 256;
@@ -24,6 +25,10 @@ const MAX_CURRENT_BYTES: u64 = 256;
 /// A copy's database, opened read-only.
 pub(super) struct RawStore {
     db: DB,
+    /// The version of the store's format.
+    pub(super) format: u32,
+    /// The directory for temporary files.
+    pub(super) scratch: PathBuf,
     /// RocksDB's error, if the copy could only be opened by ignoring corruption.
     pub(super) open_error: Option<String>,
     /// The first error that was caused by the environment.
@@ -75,6 +80,12 @@ impl fmt::Display for RecordReadError {
     }
 }
 
+impl From<RecordReadError> for StoreError {
+    fn from(error: RecordReadError) -> Self {
+        Self::Database(error.to_string())
+    }
+}
+
 impl From<VerifyError> for RawOpenError {
     fn from(error: VerifyError) -> Self {
         Self::Error(error)
@@ -94,11 +105,11 @@ impl RawStore {
             .and_then(|bytes| bytes.try_into().ok())
             .map(u32::from_be_bytes);
         match found {
-            Some(found) if is_known_format(found) => Ok(copy),
+            Some(found) if is_known_format(found) => Ok(Self { format: found, ..copy }),
             Some(found) => Err(RawOpenError::Error(VerifyError::Format {
                 dir,
                 found,
-                known: FORMAT_VERSION,
+                known: RUNS_FORMAT_VERSION,
             })),
             None => Err(unreadable_format("is missing or damaged")),
         }
@@ -118,7 +129,7 @@ impl RawStore {
             return Err(unreadable(&format!("there is an unexpected column family {stray}")));
         }
         let error = match DB::open_cf_for_read_only(&strict, dir, &families, false) {
-            Ok(db) => return Ok(Self::new(db, None)),
+            Ok(db) => return Ok(Self::new(db, scratch, None)),
             Err(error) => error.into_string(),
         };
         // Only corruption inside tables and WAL files may be ignored. If the files that list them are corrupt, RocksDB
@@ -134,14 +145,16 @@ impl RawStore {
         tolerant.set_paranoid_checks(false);
         tolerant.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         match DB::open_cf_for_read_only(&tolerant, dir, &families, false) {
-            Ok(db) => Ok(Self::new(db, Some(error))),
+            Ok(db) => Ok(Self::new(db, scratch, Some(error))),
             Err(_) => Err(unreadable(&error)),
         }
     }
 
-    fn new(db: DB, open_error: Option<String>) -> Self {
+    fn new(db: DB, scratch: &Path, open_error: Option<String>) -> Self {
         Self {
             db,
+            format: 0,
+            scratch: scratch.to_owned(),
             open_error,
             environment_error: OnceLock::new(),
         }
@@ -216,6 +229,20 @@ impl RawStore {
         })
     }
 
+    /// Whether a record of `family` can hold several journal entries.
+    pub(super) fn has_runs(&self, family: Family) -> bool {
+        family == Family::Journal && has_runs(self.format)
+    }
+
+    /// All records of a column family in key order, with one for each journal entry. An error may repeat forever.
+    pub(super) fn records(&self, family: Family) -> Box<dyn Iterator<Item = Result<RawRecord, RecordReadError>> + '_> {
+        match self.cursor(family) {
+            Ok(cursor) if self.has_runs(family) => Box::new(runs::split(cursor.records())),
+            Ok(cursor) => Box::new(cursor.records()),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
+    }
+
     /// The last key of a column family, if it can be read.
     pub(super) fn last_key(&self, family: Family) -> Option<Vec<u8>> {
         let mut iterator = self
@@ -280,7 +307,7 @@ impl RawCursor<'_> {
     }
 
     /// Iterates over the remaining records. After an error, the iterator repeats that error forever.
-    pub(super) fn records(mut self) -> impl Iterator<Item = Result<RawRecord, RecordReadError>> {
+    fn records(mut self) -> impl Iterator<Item = Result<RawRecord, RecordReadError>> {
         std::iter::from_fn(move || {
             let record = self.item().transpose()?.map(|(key, value)| (key.into(), value.into()));
             self.advance();

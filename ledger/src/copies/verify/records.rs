@@ -14,7 +14,7 @@ use super::upgrades::computed_from;
 use crate::chain::state::StateKey;
 use crate::encoding::codec;
 use crate::storage::store::schema::{Family, SignedRecord, VoteRecord, meta};
-use crate::storage::store::{DerivedReader, Gap, RawRecord, RecordIter, schema};
+use crate::storage::store::{Gap, RawRecord, RawRecords, Store, StoreError, schema};
 
 /// The column families that are derived from the chain alone, in the order in which they are compared.
 pub(super) const DERIVED: [Family; 8] = [
@@ -65,85 +65,52 @@ impl Findings {
     }
 }
 
-/// Compares one derived column family of the copy with the replay.
-pub(super) fn compare(
+/// Compares one derived column family of the copy with the records that `expected` returns.
+pub(super) fn compare<'r>(
     copy: &RawStore,
-    replay: DerivedReader<'_>,
     family: Family,
+    expected: impl FnOnce() -> Result<RawRecords<'r>, StoreError>,
     findings: &mut Findings,
 ) -> Result<(), VerifyError> {
-    let mut expected = replay.records(family).map_err(|error| scratch_store_error(&error))?;
-    let mut next = advance(&mut expected)?;
-    let mut stored = match copy.cursor(family) {
-        Ok(cursor) => cursor,
-        Err(read_error) => {
-            findings.push(unreadable_finding(family, next.as_ref(), &read_error));
-            return Ok(());
-        }
+    let mut expected = match family {
+        Family::Places | Family::Pieces if schema::has_runs(copy.format) => RawRecords::none(),
+        _ => expected().map_err(|error| scratch_store_error(&error))?,
     };
+    let mut next = advance(&mut expected)?;
     let computed_from = computed_from(copy);
+    let is_ignored = |(key, value): &RawRecord| schema::is_computed_below(computed_from, family, key, value);
+    let mut stored = copy
+        .records(family)
+        .filter(|record| !record.as_ref().is_ok_and(is_ignored))
+        .peekable();
     while !findings.is_full() {
-        if let Ok(Some((key, value))) = stored.item()
-            && schema::is_computed_below(computed_from, family, key, value)
-        {
-            stored.advance();
-            continue;
+        let (order, key, is_changed) = match (stored.peek(), &next) {
+            (None, None) => break,
+            (Some(Err(error)), _) => {
+                findings.push(first_unreadable(copy, family, next, &mut expected, error)?);
+                break;
+            }
+            (None, Some((key, _))) => (Ordering::Greater, key, false),
+            (Some(Ok((key, _))), None) => (Ordering::Less, key, false),
+            (Some(Ok((found_key, found))), Some((key, value))) => {
+                let is_equal = found == value || (family == Family::Results && lacks_digest(found, value));
+                (found_key.cmp(key), found_key.min(key), !is_equal)
+            }
+        };
+        match order {
+            Ordering::Less => findings.push(finding(FindingKind::ExtraRecord, family, key, EXTRA)),
+            Ordering::Greater => findings.push(finding(FindingKind::MissingRecord, family, key, MISSING)),
+            Ordering::Equal if is_changed => findings.push(finding(FindingKind::ChangedRecord, family, key, CHANGED)),
+            Ordering::Equal => {}
         }
-        match diff_next(&stored, next.as_ref(), family) {
-            Ok(RecordDiff::Equal) => {
-                stored.advance();
-                next = advance(&mut expected)?;
-            }
-            Ok(RecordDiff::End) => return Ok(()),
-            Ok(RecordDiff::Missing(finding)) => {
-                findings.push(finding);
-                next = advance(&mut expected)?;
-            }
-            Ok(RecordDiff::Extra(finding)) => {
-                findings.push(finding);
-                stored.advance();
-            }
-            Ok(RecordDiff::Changed(finding)) => {
-                findings.push(finding);
-                stored.advance();
-                next = advance(&mut expected)?;
-            }
-            Err(read_error) => {
-                findings.push(first_unreadable(copy, family, next, &mut expected, &read_error)?);
-                return Ok(());
-            }
+        if order.is_le() {
+            stored.next();
+        }
+        if order.is_ge() {
+            next = advance(&mut expected)?;
         }
     }
     Ok(())
-}
-
-enum RecordDiff {
-    Equal,
-    End,
-    Missing(AuditFinding),
-    Extra(AuditFinding),
-    Changed(AuditFinding),
-}
-
-fn diff_next(
-    stored: &RawCursor<'_>,
-    expected: Option<&RawRecord>,
-    family: Family,
-) -> Result<RecordDiff, RecordReadError> {
-    let missing = |key: &[u8]| RecordDiff::Missing(finding(FindingKind::MissingRecord, family, key, MISSING));
-    let extra = |key: &[u8]| RecordDiff::Extra(finding(FindingKind::ExtraRecord, family, key, EXTRA));
-    Ok(match (stored.item()?, expected) {
-        (None, None) => RecordDiff::End,
-        (None, Some((key, _))) => missing(key),
-        (Some((key, _)), None) => extra(key),
-        (Some((found_key, found_value)), Some((key, value))) => match found_key.cmp(key) {
-            Ordering::Less => extra(found_key),
-            Ordering::Greater => missing(key),
-            Ordering::Equal if found_value == value.as_ref() => RecordDiff::Equal,
-            Ordering::Equal if family == Family::Results && lacks_digest(found_value, value) => RecordDiff::Equal,
-            Ordering::Equal => RecordDiff::Changed(finding(FindingKind::ChangedRecord, family, key, CHANGED)),
-        },
-    })
 }
 
 /// Whether a results record is as expected, except for a zero state digest and state root. Backfill leaves those zero
@@ -167,9 +134,12 @@ fn first_unreadable(
     copy: &RawStore,
     family: Family,
     mut next: Option<RawRecord>,
-    expected: &mut RecordIter<'_>,
+    expected: &mut RawRecords<'_>,
     error: &RecordReadError,
 ) -> Result<AuditFinding, VerifyError> {
+    if copy.has_runs(family) {
+        return Ok(unreadable_finding(family, next.as_ref(), error));
+    }
     while let Some((key, value)) = &next {
         match copy.get(family, key) {
             Ok(Some(found)) if found == value.as_ref() => next = advance(expected)?,
@@ -254,11 +224,7 @@ pub(super) fn has_no_derived_records(copy: &RawStore) -> bool {
 }
 
 /// Compares the derived records in `meta` with the replay.
-pub(super) fn compare_meta(
-    copy: &RawStore,
-    replay: DerivedReader<'_>,
-    findings: &mut Findings,
-) -> Result<(), VerifyError> {
+pub(super) fn compare_meta(copy: &RawStore, replay: &Store, findings: &mut Findings) -> Result<(), VerifyError> {
     let mut expected = replay
         .records(Family::Meta)
         .map_err(|error| scratch_store_error(&error))?;
@@ -329,10 +295,10 @@ pub(super) fn height_in_meta(copy: &RawStore, key: &[u8]) -> Option<Height> {
     schema::decode_height_key(&bytes).ok()
 }
 
-fn advance(records: &mut RecordIter<'_>) -> Result<Option<RawRecord>, VerifyError> {
+fn advance(records: &mut RawRecords<'_>) -> Result<Option<RawRecord>, VerifyError> {
     records.next().transpose().map_err(|error| scratch_store_error(&error))
 }
 
-pub(super) fn scratch_store_error(error: &crate::storage::store::StoreError) -> VerifyError {
+pub(super) fn scratch_store_error(error: &StoreError) -> VerifyError {
     VerifyError::Scratch(error.to_string())
 }

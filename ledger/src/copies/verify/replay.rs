@@ -22,8 +22,7 @@ use crate::chain::certificate::Certificate;
 use crate::chain::system::system_key;
 use crate::storage::store::schema::{self, Family};
 use crate::storage::store::{
-    DerivedReader, ExecutionPool, Executor, LogChange, RecordChecksums, Store, StoreError, StoreOptions,
-    WriteOnlyPolicy,
+    ExecutionPool, Executor, LogChange, RecordChecksums, Store, StoreError, StoreOptions, WriteOnlyPolicy,
 };
 
 /// A store and its executor.
@@ -92,7 +91,12 @@ impl Replay {
             return None;
         }
         let genesis = store.header(Height::ZERO).ok()??;
-        let digest = digest::compute((&genesis, executor.membership()), |family| store.records(family));
+        let places = executor
+            .membership()
+            .parameters
+            .state_proofs
+            .then(|| store.records(Family::Places));
+        let digest = digest::compute(&genesis, store.records(Family::State).ok()?, places.transpose().ok()?);
         if digest.ok()?.ok()? != executor.executed().state_digest {
             return None;
         }
@@ -160,20 +164,25 @@ impl Replay {
         })
     }
 
-    /// Returns a reader of the derived records, and the checksums of the write-only records if those are checksummed.
-    pub(super) fn derived_records(&mut self) -> Result<(DerivedReader<'_>, Option<&RecordChecksums>), VerifyError> {
-        self.executor.derived_records().map_err(|error| store_error(&error))
+    /// The checksums of the write-only records, if those are checksummed.
+    pub(super) const fn checksums(&self) -> Option<&RecordChecksums> {
+        match self.executor.write_only_policy() {
+            WriteOnlyPolicy::Checksummed(checksums) => Some(checksums),
+            WriteOnlyPolicy::Stored | WriteOnlyPolicy::Dropped => None,
+        }
     }
 
     /// The records of intents and of shards in the replayed state.
     pub(super) fn linked_records(&mut self) -> Result<(IntentRecords, ShardRecords), VerifyError> {
         let (mut intents, mut shards, system) = (IntentRecords::default(), ShardRecords::default(), system_key(&[]));
-        let state = self.derived_records()?.0.records(Family::State);
+        let view = self.store.view().map_err(|error| store_error(&error))?;
+        let state = view.records_from(Family::State, system.as_bytes());
         for record in state.map_err(|error| store_error(&error))? {
             let (key, value) = record.map_err(|error| store_error(&error))?;
-            if let Some(key) = key.strip_prefix(system.as_bytes())
-                && let Ok(stored) = schema::decode_state_value(&value)
-            {
+            let Some(key) = key.strip_prefix(system.as_bytes()) else {
+                break;
+            };
+            if let Ok(stored) = schema::decode_state_value(&value) {
                 intents.add(key, &stored.value);
                 shards.add(key, &stored.value);
             }
@@ -232,7 +241,6 @@ impl Replay {
 
     /// Writes all of the replay's data to disk.
     pub(super) fn flush(&mut self) -> Result<(), VerifyError> {
-        self.executor.flush_overlay().map_err(|error| store_error(&error))?;
         self.store.flush().map_err(|error| store_error(&error))
     }
 

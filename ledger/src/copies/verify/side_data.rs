@@ -14,7 +14,7 @@ use crate::chain::certificate::{self, Certificate};
 use crate::chain::rules::Ancestors;
 use crate::encoding::codec;
 use crate::encoding::limits::MAX_CERTIFICATE_BYTES;
-use crate::storage::store::DerivedReader;
+use crate::storage::store::Store;
 use crate::storage::store::schema::{Family, decode_height_key, height_key, meta};
 
 /// The executed height that the copy claims, or `None` if it has no derived records.
@@ -42,28 +42,28 @@ pub(super) fn last_height(copy: &RawStore, family: Family) -> Height {
 impl Audit<'_> {
     /// Compares the copy's derived records with the replay, which must be at the copy's executed height.
     pub(super) fn compare_records(&mut self) -> Result<(), VerifyError> {
-        let (Some(copy), Some(replayed)) = (self.copy, &mut self.replay) else {
+        let (Some(copy), Some(replayed)) = (self.copy, &self.replay) else {
             return Ok(());
         };
         let dir = replayed.store.dir().with_file_name("whole");
-        let (reader, expected) = replayed.derived_records()?;
-        records::compare_meta(copy, reader, &mut self.record_findings)?;
+        let (replay, expected) = (&replayed.store, replayed.checksums());
+        records::compare_meta(copy, replay, &mut self.record_findings)?;
         (self.progress)(VerifyProgress {
             step: VerifyPhase::Records,
             done: 0,
             total: u64::try_from(DERIVED.len()).unwrap_or(u64::MAX),
         });
         let max = self.options.max_findings;
-        let compare_exactly = |reader: DerivedReader<'_>, family| {
+        let compare_exactly = |replay: &Store, family| {
             let mut findings = Findings::new(max);
-            records::compare(copy, reader, family, &mut findings).map(|()| findings)
+            records::compare(copy, family, || replay.records(family), &mut findings).map(|()| findings)
         };
         // `None` marks a checksum mismatch, which needs a second, fully stored replay to find the wrong record.
         let compared = self.threads.map(DERIVED.to_vec(), |family| {
             match expected.filter(|expected| expected.checksum(family).is_some()) {
-                Some(expected) => checksums::checksum_matches(copy, reader, expected, family)
+                Some(expected) => checksums::checksum_matches(copy, replay, expected, family)
                     .map(|agrees| agrees.then(|| Findings::new(max))),
-                None => compare_exactly(reader, family).map(Some),
+                None => compare_exactly(replay, family).map(Some),
             }
         });
         let mut full_replay = None;
@@ -81,7 +81,7 @@ impl Audit<'_> {
                     self.progress,
                 )?),
             };
-            let findings = compare_exactly(full_replay.derived_records()?.0, family)?;
+            let findings = compare_exactly(&full_replay.store, family)?;
             if findings.is_empty() && max > 0 {
                 let what = format!(
                     "{} did not match the chain at first, but matches on a second read",
@@ -99,8 +99,8 @@ impl Audit<'_> {
     }
 
     /// Runs the checks that do not depend on the replay.
-    pub(super) fn check_side_data(&mut self) {
-        let Some(copy) = self.copy else { return };
+    pub(super) fn check_side_data(&mut self) -> Result<(), VerifyError> {
+        let Some(copy) = self.copy else { return Ok(()) };
         records::check_meta(copy, self.tip.network(), &mut self.record_findings);
         if self.chain_findings.is_empty() {
             let note = self.upgrades.check_records(copy, &mut self.record_findings);
@@ -112,10 +112,11 @@ impl Audit<'_> {
         }
         self.report_uncertified();
         if self.options.level == Level::Replay && self.replay.is_none() && self.chain_findings.is_empty() {
-            let note = partial::check_state(copy, &self.ancestors, &self.tip, &mut self.record_findings);
+            let note = partial::check_state(copy, &self.ancestors, &self.tip, &mut self.record_findings)?;
             self.report.unchecked.extend(note);
         }
         self.report.committed = self.committed();
+        Ok(())
     }
 
     /// Reports the blocks that no certificate covers, and that only their proposer's signature vouches for.

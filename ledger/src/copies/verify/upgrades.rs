@@ -7,7 +7,7 @@
 use quipu_crypto::id::Height;
 
 use super::digest;
-use super::raw_store::{RawCursor, RawStore};
+use super::raw_store::RawStore;
 use super::records::{Findings, height_in_meta};
 use super::report::{FindingKind, VerifyError};
 use super::side_data::executed_height;
@@ -18,7 +18,7 @@ use crate::encoding::codec;
 use crate::execution::governance::{Governance, Level, level_key, system_namespace};
 use crate::storage::store::StoreError;
 use crate::storage::store::level::{check_implemented, upgrades_in};
-use crate::storage::store::schema::{self, Family, RequiredLevel, UPGRADED_FORMAT_VERSION, height_key, meta};
+use crate::storage::store::schema::{self, Family, RequiredLevel, height_key, meta};
 
 /// The upgrades in the blocks that have been validated.
 pub(super) struct UpgradeTracker {
@@ -128,8 +128,11 @@ impl UpgradeTracker {
         let Some(upgrade @ RequiredLevel { level, height }) = self.unconfirmed else {
             return Ok(None);
         };
-        let records = |family| copy.cursor(family).map(RawCursor::records);
-        if let Ok(Ok(digest)) = digest::compute((tip.header(), tip.membership()), records) {
+        if let Ok(Ok(digest)) = digest::compute(
+            tip.header(),
+            copy.records(Family::State).map(|record| Ok(record?)),
+            None,
+        ) {
             let heights = (height.get()..=certified.unwrap_or_default().get()).rev();
             let mut headers = heights.filter_map(|at| chain.header(Height(at)));
             if headers.any(|(_, header)| header.executed.state_digest == digest) {
@@ -161,7 +164,7 @@ impl UpgradeTracker {
             }
             None | Some(_) => {}
         }
-        if is_upgraded && copy.get(Family::Meta, meta::FORMAT).ok()?? != UPGRADED_FORMAT_VERSION.to_be_bytes() {
+        if is_upgraded && !schema::is_upgraded(copy.format) {
             report(
                 FindingKind::ChangedRecord,
                 meta::FORMAT,

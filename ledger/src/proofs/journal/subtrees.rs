@@ -115,14 +115,26 @@ pub struct Journal {
 impl Default for Journal {
     /// The journal after the genesis block, which contains only the sentinel entry.
     fn default() -> Self {
-        let mut journal = Self::restore(Vec::new(), Frontier::new());
+        let mut journal = Self::empty();
         let first = JournalEntry::first();
         journal.append([(&first, first.encode().as_slice())]);
         journal
     }
 }
 
+/// What the trees need of a new entry.
+pub(crate) struct AppendedEntry<'e> {
+    pub(crate) bytes: &'e [u8],
+    pub(crate) is_active: bool,
+    pub(crate) supersedes: Option<u64>,
+}
+
 impl Journal {
+    /// A journal without even the sentinel.
+    pub(crate) fn empty() -> Self {
+        Self::restore(Vec::new(), Frontier::new())
+    }
+
     /// Rebuilds a journal from all its stored subtrees. `open` is the frontier over the entries of the last subtree,
     /// and is empty if that subtree is full.
     #[must_use]
@@ -163,31 +175,42 @@ impl Journal {
         &mut self,
         entries: impl IntoIterator<Item = (&'e JournalEntry, &'e [u8])>,
     ) -> BTreeMap<u64, Subtree> {
-        let mut changed = BTreeMap::new();
-        for (entry, bytes) in entries {
-            let (number, _) = subtree_of(self.size);
-            if let Some(index) = entry.supersedes {
-                self.set_active(index, false, &mut changed);
-            }
-            self.set_active(self.size, entry.starts_active(), &mut changed);
-            self.open.push(JournalEntry::leaf(bytes));
-            if self.open.count() == SUBTREE_ENTRIES {
+        let changed = self.extend(entries.into_iter().map(|(entry, bytes)| AppendedEntry {
+            bytes,
+            is_active: entry.starts_active(),
+            supersedes: entry.supersedes,
+        }));
+        let subtree = |number| Some((u64::try_from(number).ok()?, *self.subtrees.get(number)?));
+        changed.into_iter().filter_map(subtree).collect()
+    }
+
+    /// Like [`Self::append`]. Returns only the numbers.
+    pub(crate) fn extend<'e>(&mut self, entries: impl Iterator<Item = AppendedEntry<'e>>) -> Vec<usize> {
+        let (mut changed, mut encoded) = (Vec::new(), Vec::new());
+        for entry in entries {
+            changed.extend(entry.supersedes.and_then(|index| self.set_active(index, false)));
+            let own = self.set_active(self.size, entry.is_active);
+            changed.extend(own.filter(|_| encoded.is_empty()));
+            encoded.push(entry.bytes);
+            self.size = self.size.saturating_add(1);
+            if self.size.is_multiple_of(SUBTREE_ENTRIES) {
+                self.open.push_all(&Hash::of_each(Context::JournalLeaf, &encoded));
+                encoded.clear();
                 let root = std::mem::take(&mut self.open).root();
                 self.full.push(root);
-                if let Some(subtree) = self.subtree_mut(number) {
+                if let Some(subtree) = own.and_then(|number| self.subtrees.get_mut(number)) {
                     subtree.root = root;
                 }
             }
-            self.size = self.size.saturating_add(1);
         }
-        for (number, subtree) in &mut changed {
-            *subtree = self.subtree_mut(*number).copied().unwrap_or_default();
-        }
-        let leaves = changed.iter().filter_map(|(number, subtree)| {
-            let number = usize::try_from(*number).ok()?;
-            Some((number, Subtree::leaf(&subtree.bits)))
-        });
-        self.bits.set(leaves);
+        self.open.push_all(&Hash::of_each(Context::JournalLeaf, &encoded));
+        changed.sort_unstable();
+        changed.dedup();
+        let bitmaps = changed
+            .iter()
+            .filter_map(|number| Some(self.subtrees.get(*number)?.bits));
+        let leaves = Hash::of_each(Context::JournalBits, &bitmaps.collect::<Vec<_>>());
+        self.bits.set(changed.iter().copied().zip(leaves));
         changed
     }
 
@@ -198,21 +221,27 @@ impl Journal {
         self.append(entries.iter().zip(encoded.iter().map(Vec::as_slice)));
     }
 
-    fn set_active(&mut self, index: u64, active: bool, changed: &mut BTreeMap<u64, Subtree>) {
-        let (number, within) = subtree_of(index);
-        if let Some(subtree) = self.subtree_mut(number) {
-            subtree.set_active(within, active);
-            changed.entry(number).or_default();
-        }
-    }
-
-    /// Returns the subtree with this number, creating it if it is the next one.
-    fn subtree_mut(&mut self, number: u64) -> Option<&mut Subtree> {
-        let number = usize::try_from(number).ok()?;
+    /// Returns the number of the entry's subtree, which is created if it is the next one.
+    fn set_active(&mut self, index: u64, active: bool) -> Option<usize> {
+        let number = usize::try_from(subtree_of(index).0).ok()?;
         if number == self.subtrees.len() {
             self.subtrees.push(Subtree::default());
         }
-        self.subtrees.get_mut(number)
+        self.subtrees.get_mut(number)?.set_active(index, active);
+        Some(number)
+    }
+
+    #[cfg(feature = "store")]
+    pub(crate) fn is_active(&self, index: u64) -> bool {
+        let subtree = usize::try_from(subtree_of(index).0)
+            .ok()
+            .and_then(|number| self.subtrees.get(number));
+        subtree.is_some_and(|subtree| Subtree::is_active(&subtree.bits, index))
+    }
+
+    #[cfg(feature = "store")]
+    pub(crate) fn subtrees(&self) -> &[Subtree] {
+        &self.subtrees
     }
 
     /// The `state_root` for the execution commitment, which covers both trees.

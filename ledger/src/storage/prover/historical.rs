@@ -1,11 +1,12 @@
 //! Historical lookups in the state journal, used by state proofs and by reads at an earlier height.
 //!
-//! A lookup starts at the active entry for a key and follows superseded entries backwards. Each query reads one
-//! consistent view of the store, even while execution continues.
+//! A lookup starts at the active entry for a key and follows superseded entries backwards. Execution may continue
+//! meanwhile.
 
 mod range;
 
 use std::cell::Cell;
+use std::ops::Bound;
 
 use quipu_crypto::id::Height;
 use serde_bytes::ByteBuf;
@@ -14,6 +15,7 @@ use crate::chain::operation::{Namespace, Version};
 use crate::chain::state::{self, StateKey};
 use crate::proofs::journal::JournalEntry;
 use crate::proofs::proof::StateQuery;
+use crate::storage::store::journal::IndexedEntry;
 use crate::storage::store::{Page, ReadView, Store, StoreError};
 
 /// The maximum number of backward steps through the journal for one query. This bounds the work that a request can
@@ -172,9 +174,34 @@ impl<'s> HistoricalReader<'s> {
     /// `needs_successor` is true, the entry's successor link must also be valid at that height. Returns `None` if the
     /// budget of steps runs out.
     pub(crate) fn find(&self, key: &[u8], needs_successor: bool) -> Result<Option<HistoricalEntry>, StoreError> {
-        let active = self.view.current_entry(key)?;
+        let store = self.view.store();
+        let active = store.read_index(|index| index.last_within(Bound::Included(key)))?;
+        if active.index < self.total {
+            return self.go_back(active, key, needs_successor);
+        }
+        // Execution has changed the key since the view was taken, so the way back leads through a later view.
+        let view = store.view()?;
+        let later = HistoricalReader {
+            total: view.journal_size()?,
+            view,
+            size: self.size,
+            height: self.height,
+            steps_left: self.steps_left.clone(),
+        };
+        let found = later.go_back(active, key, needs_successor);
+        self.steps_left.set(later.steps_left.get());
+        found
+    }
+
+    /// [`Self::find`], from an entry of the view that covered `key` at the reader's height or later.
+    fn go_back(
+        &self,
+        active: IndexedEntry,
+        key: &[u8],
+        needs_successor: bool,
+    ) -> Result<Option<HistoricalEntry>, StoreError> {
         let mut found = HistoricalEntry {
-            entry: self.view.entry(active.index)?,
+            entry: active.entry,
             index: active.index,
             superseded_by: None,
         };

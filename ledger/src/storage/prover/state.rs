@@ -1,6 +1,6 @@
 //! Construction of state proofs from a store.
 //!
-//! A proof is read from one consistent view of the store, even while execution continues. The journal's trees are
+//! A proof is of one height, even while execution continues. The journal's trees are
 //! rolled back to the executed height in the newest certified header, because only that root is signed. The proof is
 //! not verified here.
 
@@ -71,7 +71,7 @@ impl Store {
         let root_height = header.executed.height;
         let height = at.unwrap_or_else(|| header.same_state_to());
         let certification = self.certification(certified, certified, since)?;
-        let trees = JournalTrees::at_height(&view, root_height)?;
+        let trees = JournalTrees::at_height(self, root_height)?;
         let total = view.journal_size()?;
         let builder = StateProofBuilder {
             reader: HistoricalReader::new(view, total, trees.size, height),
@@ -125,10 +125,12 @@ struct JournalTrees {
 }
 
 impl JournalTrees {
-    fn at_height(view: &ReadView<'_>, height: Height) -> Result<Self, StoreError> {
-        let total = view.journal_size()?;
+    fn at_height(store: &Store, height: Height) -> Result<Self, StoreError> {
+        let (total, mut subtrees) =
+            store.read_index(|index| Ok((index.trees().size(), index.trees().subtrees().to_vec())))?;
+        // A view that is taken now has all of those entries.
+        let view = &store.view()?;
         let size = first_entry_above(view, 0, total, height)?;
-        let mut subtrees = view.journal_subtrees()?;
         // Undo the entries that were appended after `height`.
         for (bytes, index) in view.entries(size, total)?.iter().zip(size..) {
             let entry = JournalEntry::decode(bytes).ok();

@@ -13,7 +13,7 @@ pub(crate) mod stats;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
@@ -23,10 +23,10 @@ use rocksdb::{
 
 use self::cursor::Cursor;
 use self::options::StoreOptions;
-use self::overlay::{BlockRecords, Direction, OverlayRecord, SharedOverlay};
+use self::overlay::{BlockRecords, SharedOverlay};
 use self::scan::{FamilyScan, ScanSource};
 use super::error::{OpenError, StoreError, is_environmental};
-use crate::storage::store::schema::{FORMAT_VERSION, Family, is_known_format, meta};
+use crate::storage::store::schema::{Family, RUNS_FORMAT_VERSION, is_known_format, meta};
 
 /// With more level-0 tables than this, a log family (`headers`, `bodies` or `journal`) is scanned by point lookups
 /// instead of an iterator.
@@ -52,7 +52,10 @@ pub(super) enum Durability {
 pub(crate) struct Database {
     db: Arc<DB>,
     dir: PathBuf,
+    /// The directory for temporary files.
+    work_dir: PathBuf,
     writable: bool,
+    is_scratch: AtomicBool,
     /// The sequence that samples which of execution's reads fill the block cache.
     cache_sampler: AtomicU32,
     overlay: SharedOverlay,
@@ -77,6 +80,15 @@ pub(super) enum OpenMode<'p> {
         /// Whether to bypass the page cache with direct I/O.
         direct: bool,
     },
+}
+
+impl OpenMode<'_> {
+    const fn scratch(&self) -> Option<&Path> {
+        match self {
+            Self::Read(scratch) | Self::Tables { scratch, .. } => Some(scratch),
+            Self::Create | Self::Write => None,
+        }
+    }
 }
 
 impl Database {
@@ -114,6 +126,8 @@ impl Database {
         Ok(Self {
             db: Arc::new(db),
             dir: dir.to_owned(),
+            work_dir: mode.scratch().unwrap_or(dir).to_owned(),
+            is_scratch: AtomicBool::new(false),
             writable: matches!(mode, OpenMode::Create | OpenMode::Write),
             cache_sampler: AtomicU32::new(0),
             overlay: SharedOverlay::default(),
@@ -124,6 +138,19 @@ impl Database {
 
     pub(super) fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    pub(super) fn work_dir(&self) -> &Path {
+        &self.work_dir
+    }
+
+    /// Marks the database as a verifier's. Its overlay is large, and is not written when the database is closed.
+    pub(super) fn use_as_scratch(&self) {
+        self.is_scratch.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_scratch(&self) -> bool {
+        self.is_scratch.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_writable(&self) -> bool {
@@ -203,11 +230,6 @@ impl Database {
         self.overlay.view().get_many::<&[u8]>(family, &[]);
     }
 
-    /// The overlay's last record or tombstone below `key`. RocksDB may have a later one.
-    pub(super) fn recent_predecessor(&self, family: Family, key: &[u8]) -> Option<OverlayRecord> {
-        self.overlay.view().neighbour(family, Some(key), Direction::Backward)
-    }
-
     /// A source for scanning what RocksDB has of a column family, without the overlay.
     pub(super) fn scan_source(&self, family: Family) -> Result<ScanSource<'_>, StoreError> {
         Ok(ScanSource {
@@ -230,11 +252,6 @@ impl Database {
         self.scan(family, bulk_read())
     }
 
-    /// A cursor for execution's neighbour lookups, with the cache policy of [`Self::scattered_read`].
-    pub(super) fn neighbour_iterator(&self, family: Family) -> Result<Cursor<'_>, StoreError> {
-        self.scan(family, self.scattered_read(family))
-    }
-
     /// Read options for execution's random reads.
     ///
     /// Most state that execution reads is overwritten at once, and caching it costs more than reading it. So only one
@@ -242,7 +259,7 @@ impl Database {
     /// insertion: Qureshi et al., ISCA 2007).
     fn scattered_read(&self, family: Family) -> ReadOptions {
         let mut options = ReadOptions::default();
-        if matches!(family, Family::State | Family::Places) {
+        if family == Family::State {
             options.fill_cache(
                 self.cache_sampler.fetch_add(GOLDEN_STEP, Ordering::Relaxed) < u32::MAX / CACHE_ONE_READ_IN,
             );
@@ -324,8 +341,13 @@ impl Database {
             return Err(StoreError::ReadOnly);
         }
         let bytes = self.overlay.append(records);
+        let capacity = if self.is_scratch() {
+            options::SCRATCH_OVERLAY
+        } else {
+            self.overlay_capacity
+        };
         // Large blocks can have few records. Counting the log too bounds what a crash makes the node execute again.
-        if bytes.max(self.logged_bytes.load(Ordering::Relaxed)) < self.overlay_capacity {
+        if bytes.max(self.logged_bytes.load(Ordering::Relaxed)) < capacity {
             return Ok(());
         }
         self.logged_bytes.store(0, Ordering::Relaxed);
@@ -341,7 +363,7 @@ impl Database {
     /// RocksDB flushes its memtables when it stops, so this saves the next start a replay.
     fn drain_before_closing(&self) {
         // On a full disk, a write would block until space is freed.
-        if let Ok(0) = self.db_int_property("rocksdb.is-write-stopped") {
+        if !self.is_scratch() && self.db_int_property("rocksdb.is-write-stopped") == Ok(0) {
             let _replayed_from_the_log = self.drain();
         }
     }
@@ -356,7 +378,8 @@ impl Database {
         self.write_batch(batch, durability)
     }
 
-    fn write_batch(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
+    /// Like [`Self::write`], without a drain. The batch must have no key that execution writes.
+    pub(super) fn write_batch(&self, batch: WriteBatch, durability: Durability) -> Result<(), StoreError> {
         if !self.writable {
             return Err(StoreError::ReadOnly);
         }
@@ -457,12 +480,8 @@ fn classify_open_error(dir: &Path, mode: &OpenMode<'_>, error: &rocksdb::Error) 
     if is_environmental(text) {
         return OpenError::Store(StoreError::Database(text.to_owned()));
     }
-    let scratch = match mode {
-        OpenMode::Read(scratch) | OpenMode::Tables { scratch, .. } => Some(*scratch),
-        OpenMode::Create | OpenMode::Write => None,
-    };
     let names = [Family::Meta.name()];
-    let db_options = options::database(&StoreOptions::default(), scratch);
+    let db_options = options::database(&StoreOptions::default(), mode.scratch());
     let found = DB::open_cf_for_read_only(&db_options, dir, names, false)
         .ok()
         .and_then(|db| {
@@ -474,7 +493,7 @@ fn classify_open_error(dir: &Path, mode: &OpenMode<'_>, error: &rocksdb::Error) 
         Some(found) if !is_known_format(found) => OpenError::Format {
             dir: dir.to_owned(),
             found,
-            known: FORMAT_VERSION,
+            known: RUNS_FORMAT_VERSION,
         },
         _ if error.kind() == ErrorKind::Corruption => OpenError::Damaged {
             dir: dir.to_owned(),

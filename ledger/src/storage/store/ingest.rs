@@ -22,10 +22,10 @@ use crate::execution::execute::ReplayKey;
 use crate::proofs::journal::{Journal, JournalEntry};
 use crate::storage::store::db::Durability;
 use crate::storage::store::error::{RecordCorruption, StoreError};
-use crate::storage::store::replay::write_only::WriteOnlyPolicy;
+use crate::storage::store::journal::runs::{self, EntryRef};
 use crate::storage::store::schema::{Family, HeaderRecord, HistoryRecord, ResultsRecord, height_key, meta};
 use crate::storage::store::state::batch::DerivedWriter;
-use crate::storage::store::state::journal;
+use crate::storage::store::state::write_only::WriteOnlyPolicy;
 use crate::storage::store::{Store, corrupt_record, schema};
 use crate::storage::sync::HeaderLink;
 
@@ -150,15 +150,11 @@ impl Store {
     /// Deletes the state, the state journal and the replay-protection set, before a snapshot is loaded.
     pub(crate) fn clear_state(&self) -> Result<(), StoreError> {
         self.0.position.lock().replay_set_complete_after = None;
+        self.discard_index()?;
+        self.migrate()?;
         let mut batch = WriteBatch::default();
-        for family in [
-            Family::State,
-            Family::Recent,
-            Family::Journal,
-            Family::Places,
-            Family::Pieces,
-        ] {
-            batch.delete_range_cf(self.0.database.family(family)?, [].as_slice(), [u8::MAX; 41].as_slice());
+        for family in [Family::State, Family::Recent, Family::Journal] {
+            batch.delete_range_cf(self.0.database.family(family)?, [].as_slice(), schema::ABOVE_ALL_KEYS);
         }
         self.write_ingested(batch, Durability::Derived)
     }
@@ -173,14 +169,16 @@ impl Store {
         self.write_ingested(batch, Durability::Derived)
     }
 
-    /// Appends entries to a state journal that is being rebuilt from a snapshot.
+    /// Appends entries to a state journal that is being rebuilt from a snapshot. The executor indexes them later.
     pub(crate) fn put_journal_entries(
         &self,
         journal: &mut Journal,
         entries: &[JournalEntry],
     ) -> Result<(), StoreError> {
-        let mut derived = DerivedWriter::new(self, WriteOnlyPolicy::Stored, true);
-        journal::put(&mut derived, journal, entries)?;
+        let mut derived = DerivedWriter::new(self, WriteOnlyPolicy::Stored);
+        let mut buffer = Vec::new();
+        let encoded = runs::put(&mut derived.block, journal.size(), entries, &mut buffer);
+        journal.extend(encoded.iter().map(EntryRef::appended));
         derived.write()
     }
 

@@ -10,7 +10,7 @@ use rocksdb::WriteBatch;
 
 use super::db::{Database, Durability};
 use super::log::missing_header;
-use super::schema::{self, FORMAT_VERSION, Family, RequiredLevel, UPGRADED_FORMAT_VERSION, meta};
+use super::schema::{self, FORMAT_VERSION, Family, RequiredLevel, meta};
 use super::{BlockCorruption, LogChange, ReadView, RecordCorruption, Store, StoreError, corrupt_record, read_meta};
 use crate::applications::link::LINKED_KEY;
 use crate::applications::policy::Policy;
@@ -73,7 +73,8 @@ pub(super) fn put_upgrades(
         batch.delete_cf(family, meta::LEVEL);
     } else {
         batch.put_cf(family, meta::LEVEL, codec::encode(upgrades));
-        batch.put_cf(family, meta::FORMAT, UPGRADED_FORMAT_VERSION.to_be_bytes());
+        let format = schema::format_version(database.format()?.is_some_and(schema::has_runs), true);
+        batch.put_cf(family, meta::FORMAT, format.to_be_bytes());
     }
     Ok(())
 }
@@ -105,7 +106,7 @@ impl Store {
         }
     }
 
-    /// The version of the store's format. It rises with the first upgrade in the log, and never falls.
+    /// The version of the store's format. It rises with a migration and with the first upgrade in the log, and never falls.
     ///
     /// # Errors
     /// If the record cannot be read.
@@ -179,7 +180,7 @@ impl Store {
 
     /// Whether the log has ever held a valid upgrade.
     pub(super) fn has_upgraded_format(&self) -> Result<bool, StoreError> {
-        Ok(self.0.database.format()? != Some(FORMAT_VERSION))
+        Ok(schema::is_upgraded(self.format_version()?))
     }
 }
 

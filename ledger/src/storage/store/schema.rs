@@ -23,15 +23,42 @@ use crate::execution::execute::ReplayKey;
 use crate::execution::governance::Level;
 use crate::proofs::journal::{ActiveEntry, KeyLink};
 
-/// The version of this schema, stored in `meta` under `format` as 4 big-endian bytes.
+/// The oldest version of this schema that the program reads. New stores have [`RUNS_FORMAT_VERSION`]. A store's version
+/// is in `meta` under `format`, as 4 big-endian bytes.
 pub const FORMAT_VERSION: u32 = 3;
 /// The version of a store whose log has, or once had, a valid upgrade. Only such a store can have [`meta::LEVEL`],
 /// [`meta::COMPUTED_FROM`], details ([`detail_key`]) and computed history ([`encode_computed_write`]).
 pub const UPGRADED_FORMAT_VERSION: u32 = 4;
+/// [`FORMAT_VERSION`], except that a record of `journal` can hold a run of entries, and `places` and `pieces` are empty.
+pub const RUNS_FORMAT_VERSION: u32 = 5;
+/// [`UPGRADED_FORMAT_VERSION`] with the changes of [`RUNS_FORMAT_VERSION`].
+pub const UPGRADED_RUNS_FORMAT_VERSION: u32 = 6;
+
+/// A record of `journal` starts at each multiple of this index, which keeps a proof's reads small. A power of two.
+pub(crate) const RUN_ENTRIES: u64 = 64;
+/// Sorts after every key of the state, the state journal and the replay-protection set.
+pub(crate) const ABOVE_ALL_KEYS: &[u8] = &[u8::MAX; 41];
 
 /// Whether this program reads stores of this format version.
 pub(crate) const fn is_known_format(version: u32) -> bool {
-    matches!(version, FORMAT_VERSION | UPGRADED_FORMAT_VERSION)
+    matches!(version, FORMAT_VERSION..=UPGRADED_RUNS_FORMAT_VERSION)
+}
+
+pub(crate) const fn has_runs(version: u32) -> bool {
+    version >= RUNS_FORMAT_VERSION
+}
+
+pub(crate) const fn is_upgraded(version: u32) -> bool {
+    matches!(version, UPGRADED_FORMAT_VERSION | UPGRADED_RUNS_FORMAT_VERSION)
+}
+
+pub(crate) const fn format_version(has_runs: bool, is_upgraded: bool) -> u32 {
+    match (has_runs, is_upgraded) {
+        (false, false) => FORMAT_VERSION,
+        (false, true) => UPGRADED_FORMAT_VERSION,
+        (true, false) => RUNS_FORMAT_VERSION,
+        (true, true) => UPGRADED_RUNS_FORMAT_VERSION,
+    }
 }
 
 /// A column family.
@@ -57,9 +84,9 @@ pub enum Family {
     Recent,
     /// The entries of the state journal, by index.
     Journal,
-    /// The current state journal entry of each key.
+    /// The current state journal entry of each key. Empty from format 5 on.
     Places,
-    /// The fixed-size subtrees of the state journal, by number.
+    /// The fixed-size subtrees of the state journal, by number. Empty from format 5 on.
     Pieces,
 }
 
@@ -103,7 +130,7 @@ impl Family {
 /// The keys of the `meta` column family. `EXECUTED`, `LATTICE` and `FRONTIER` are derived data, written by the
 /// executor.
 pub mod meta {
-    /// [`super::FORMAT_VERSION`] or [`super::UPGRADED_FORMAT_VERSION`], 4 bytes, big-endian.
+    /// The version of the schema, from [`super::FORMAT_VERSION`] on: 4 bytes, big-endian.
     pub const FORMAT: &[u8] = b"format";
     /// The network id, 32 bytes.
     pub const NETWORK: &[u8] = b"network";

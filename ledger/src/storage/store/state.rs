@@ -3,8 +3,9 @@
 pub(crate) mod batch;
 pub(crate) mod exec_pool;
 pub(crate) mod executor;
-pub(crate) mod journal;
 pub(crate) mod pre_state;
+pub(crate) mod raw_records;
 pub(crate) mod read_pool;
 pub(crate) mod tx_index;
 pub(crate) mod view;
+pub(crate) mod write_only;

@@ -13,7 +13,7 @@ use quipu_client::protocol::NodeStatus;
 use quipu_ledger::governance::Level;
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::store::Store;
-use quipu_ledger::store::schema::FORMAT_VERSION;
+use quipu_ledger::store::schema::RUNS_FORMAT_VERSION;
 use tokio::sync::{Mutex, oneshot};
 
 use crate::evidence::fork::find_saved_fork;
@@ -113,7 +113,7 @@ impl Health {
         let current = self.running().and_then(|running| running.store.format_version().ok());
         current
             .or(self.0.opened_format.get().copied())
-            .unwrap_or(FORMAT_VERSION)
+            .unwrap_or(RUNS_FORMAT_VERSION)
     }
 
     /// The node's handles, or `None` while it is starting.

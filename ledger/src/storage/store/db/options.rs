@@ -19,6 +19,8 @@ const MIB: usize = 1024 * 1024;
 const MAX_MEMTABLE: usize = 1024 * MIB;
 /// The largest layer of the overlay. The log shares RocksDB's write queue, so it may have to wait for one to be written.
 const MAX_OVERLAY: usize = 2 * MIB;
+/// The same for a verifier, which has no log to delay.
+pub(super) const SCRATCH_OVERLAY: usize = 64 * MIB;
 /// A size amplification limit, in percent, that is never reached. A larger one would overflow when RocksDB multiplies
 /// it by a size in bytes.
 const UNLIMITED_SIZE_AMPLIFICATION: i32 = 1_000_000;
@@ -26,7 +28,7 @@ const UNLIMITED_SIZE_AMPLIFICATION: i32 = 1_000_000;
 /// The store settings that an operator can tune.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
-    /// The size of the block cache, in bytes. The state's Bloom filters and indexes take about 5 more bytes per key,
+    /// The size of the block cache, in bytes. The state's Bloom filters and indexes take about 3 more bytes per key,
     /// outside the cache.
     pub block_cache: usize,
     /// The total size of the memtables of all column families, in bytes.
@@ -94,8 +96,8 @@ pub(crate) fn families(options: &StoreOptions) -> Vec<ColumnFamilyDescriptor> {
 fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
     let mut settings = Options::default();
     let mut table = table(family, cache);
-    // An automatic compaction that meets a corrupt table stops all writes. `compactor` checks the tables first.
-    settings.set_disable_auto_compactions(is_log(family));
+    // An automatic compaction that meets a corrupt table stops all writes. `compactor` and `migrate` check first.
+    settings.set_disable_auto_compactions(is_log(family) || matches!(family, Family::Places | Family::Pieces));
     // Leave it to `db_write_buffer_size` to trigger flushes, so that no single family flushes much earlier.
     settings.set_write_buffer_size(options.write_buffers.min(MAX_MEMTABLE));
     // Each family allocates memory in blocks, and a block counts in full from its first record. With the default size,
@@ -115,7 +117,7 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
             // files.
             settings.set_blob_gc_age_cutoff(0.25);
         }
-        Family::Transactions | Family::Recent | Family::Places => enable_bloom_filters(&mut settings, &mut table),
+        Family::Transactions | Family::Recent => enable_bloom_filters(&mut settings, &mut table),
         Family::Bodies => enable_blob_files(&mut settings, 4 * 1024, DBCompressionType::Lz4, cache),
         Family::Meta
         | Family::Headers
@@ -123,6 +125,7 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
         | Family::Results
         | Family::History
         | Family::Journal
+        | Family::Places
         | Family::Pieces => {}
     }
     // Ids are random, so they do not compress.
@@ -144,13 +147,12 @@ fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     table.set_format_version(6);
-    // Every new key is sought in every table of `places`, so its indexes stay whole and in memory, like its filters.
-    if !is_log(family) && family != Family::Places {
+    if !is_log(family) {
         // Partition the index. An unpartitioned index or filter of a large table exceeds a cache shard, so it would
         // never stay cached and be read again for every lookup.
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     }
-    if matches!(family, Family::State | Family::Places) {
+    if family == Family::State {
         // Every read probes the filter of every table, and a cache lookup would cost many times more than the probe. So
         // these filters stay unpartitioned and outside the cache, at 10 bits per record.
         table.set_cache_index_and_filter_blocks(false);
@@ -165,7 +167,7 @@ fn table(family: Family, cache: &Cache) -> BlockBasedOptions {
         table.set_block_size(8 * KIB);
     }
     // Every executed block or client read probes the level-0 tables of these families.
-    let is_hot = matches!(family, Family::State | Family::Recent | Family::Places);
+    let is_hot = matches!(family, Family::State | Family::Recent);
     table.set_pin_l0_filter_and_index_blocks_in_cache(is_hot);
     table
 }
@@ -175,8 +177,6 @@ fn configure_compaction(settings: &mut Options, family: Family, merge_at: i32) {
     let merge_at = match family {
         // These are never scanned, so more tables cost little.
         Family::Transactions | Family::Recent => merge_at.saturating_mul(2),
-        // Every new key needs a predecessor lookup in all tables, so keep them few.
-        Family::Places => merge_at / 2,
         _ => merge_at,
     };
     settings.set_level_zero_file_num_compaction_trigger(merge_at);
@@ -186,7 +186,7 @@ fn configure_compaction(settings: &mut Options, family: Family, merge_at: i32) {
     // Universal compaction has less write amplification than levelled compaction.
     if matches!(
         family,
-        Family::State | Family::Transactions | Family::Recent | Family::History | Family::Places
+        Family::State | Family::Transactions | Family::Recent | Family::History
     ) {
         settings.set_compaction_style(DBCompactionStyle::Universal);
     }

@@ -3,7 +3,8 @@
 //! A RocksDB iterator holds every level-0 table of its family open, whatever range it is asked for. A log family can
 //! have thousands of them if no [compactor](super::compactor) has run on the store yet, and a store that is opened
 //! read-only cannot be compacted. The keys of these families are consecutive 8-byte numbers, so a [`FamilyScan`] then
-//! reads them by point lookups, which hold one table at a time.
+//! reads them by point lookups, which hold one table at a time. In `journal`, keys count as consecutive if they are at
+//! most [`RUN_ENTRIES`] apart.
 //!
 //! Lookups find every run of consecutive numbers that includes the first or last key of a table or of the memtable.
 //! Unlike an iterator, they miss a record that has a gap on both sides in the middle of a table, and a key there that
@@ -12,7 +13,7 @@
 use rocksdb::{ColumnFamily, DB, DBRawIterator, Error, ReadOptions, ReadTier, Snapshot};
 
 use super::options::is_log;
-use crate::storage::store::schema::Family;
+use crate::storage::store::schema::{Family, RUN_ENTRIES};
 
 /// A column family to read.
 #[derive(Clone, Copy)]
@@ -75,6 +76,15 @@ impl<'d> ScanSource<'d> {
         Ok(value?.map(|value| (key.to_vec(), value)))
     }
 
+    /// The record of the number `first` or, in `journal`, the first one that `step` finds near it.
+    fn nearest(self, first: Option<u64>, step: impl Fn(u64) -> Option<u64>) -> Result<Option<Item>, Error> {
+        let reach = if self.family == Family::Journal { RUN_ENTRIES } else { 1 };
+        let mut numbers = std::iter::successors(first, |number| step(*number)).zip(0..reach);
+        numbers
+            .find_map(|(number, _)| self.get(&number.to_be_bytes()).transpose())
+            .transpose()
+    }
+
     /// The first and last key of every table, and `in_memtable`, in order. Some may be deleted.
     fn boundaries(self, in_memtable: Option<&[u8]>) -> Result<Vec<Vec<u8>>, Error> {
         let tables = self.db.live_files()?.into_iter();
@@ -90,9 +100,7 @@ impl<'d> ScanSource<'d> {
 
     /// The first record whose key is not below `from`.
     fn first_from(self, from: &[u8]) -> Result<Option<Item>, Error> {
-        if let Some(number) = first_number_from(from)
-            && let Some(item) = self.get(&number.to_be_bytes())?
-        {
+        if let Some(item) = self.nearest(first_number_from(from), |number| number.checked_add(1))? {
             return Ok(Some(item));
         }
         // The memtable is read before the list of tables, so that a flush in between hides nothing.
@@ -131,9 +139,7 @@ impl<'d> ScanSource<'d> {
         let Some(mut item) = keys.find_map(|key| self.get(key.as_ref()).transpose()).transpose()? else {
             return Ok(None);
         };
-        while let Some(number) = number(&item.0).and_then(&step)
-            && let Some(neighbour) = self.get(&number.to_be_bytes())?
-        {
+        while let Some(neighbour) = self.nearest(number(&item.0).and_then(&step), &step)? {
             item = neighbour;
         }
         Ok(Some(item))
@@ -251,20 +257,21 @@ mod tests {
         fn lookups_read_what_an_iterator_reads(
             steps in prop::collection::vec((0..4_u64, 0..5_u64, any::<bool>()), 1..10),
             from in prop::collection::vec(prop_oneof![5 => Just(0_u8), 1 => 0..20_u8], 0..10),
+            (family, stride) in prop_oneof![Just((Family::Headers, 1)), (Just(Family::Journal), 1..=RUN_ENTRIES)],
         ) {
             let dir = tempfile::tempdir().unwrap();
             let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
-            let source = database.scan_source(Family::Headers).unwrap();
+            let source = database.scan_source(family).unwrap();
             let mut end = 0_u64;
             for ((cut, appended, flush), step) in steps.into_iter().zip(0_u8..) {
                 let mut batch = WriteBatch::default();
-                end = end.saturating_sub(cut);
+                end = end.saturating_sub(cut.saturating_mul(stride));
                 if cut > 0 {
                     batch.delete_range_cf(source.handle, end.to_be_bytes(), u64::MAX.to_be_bytes());
                 }
                 for _ in 0..appended {
                     batch.put_cf(source.handle, end.to_be_bytes(), [step]);
-                    end = end.saturating_add(1);
+                    end = end.saturating_add(stride);
                 }
                 database.write(batch, Durability::Derived).unwrap();
                 if flush {

@@ -1,7 +1,7 @@
 //! Appends without bodies, for the verifier's replay store. The verifier reads bodies from its source instead.
 //!
 //! Execution only reads back headers and membership blocks, so only those are stored. Like derived data, they bypass
-//! the WAL, so after a crash everything ends at the same height. Nodes never use this.
+//! the WAL, and they are written first, so after a crash the log is not behind the state. Nodes never use this.
 
 use rocksdb::WriteBatch;
 
@@ -32,7 +32,7 @@ impl Store {
             }
             tip = block.id();
         }
-        database.write(batch, Durability::Derived)?;
+        database.write_batch(batch, Durability::Derived)?;
         self.0.position.lock().tip = tip;
         Ok(())
     }

@@ -12,21 +12,23 @@ use quipu_crypto::id::{BlockId, Height, TimeMs};
 use quipu_crypto::lthash::{LTHASH_LENGTH, LtHash};
 use quipu_crypto::merkle::Frontier;
 
-use super::batch::{DerivedReader, DerivedWriter};
+use super::batch::DerivedWriter;
 use super::exec_pool::ExecutionPool;
 use super::pre_state::PreState;
-use super::{journal, tx_index};
+use super::read_pool::ReadPool;
+use super::tx_index;
+use super::write_only::{RESUME_STATE_KEY, WriteOnlyPolicy};
 use crate::applications::policy::Detail;
 use crate::chain::block::{Block, BlockKind, ExecutionCommitment};
 use crate::chain::membership::Membership;
 use crate::chain::operation::Version;
 use crate::chain::result::TransactionResult;
 use crate::encoding::codec;
-use crate::execution::execute::{self, ExecuteError, ExecutionProgress, GovernedEffects, KeyChange};
+use crate::execution::execute::{self, ExecuteError, ExecutionProgress, GovernedEffects, KeyChange, KeyWrite};
 use crate::execution::governance::{Governance, Level};
-use crate::proofs::journal::Journal;
+use crate::proofs::journal::JournalEntry;
 use crate::storage::store::error::{BlockCorruption, RecordCorruption, StoreError};
-use crate::storage::store::replay::write_only::{RESUME_STATE_KEY, RecordChecksums, ResumeState, WriteOnlyPolicy};
+use crate::storage::store::journal::{OpenIndex, runs};
 use crate::storage::store::schema::{Family, HistoryRecord, RequiredLevel, ResultsRecord, height_key, meta};
 use crate::storage::store::{Store, corrupt_record, level, log, read_executed, read_meta, required, schema};
 
@@ -37,8 +39,9 @@ pub struct Executor {
     pool: ExecutionPool,
     progress: ExecutionProgress,
     frontier: Frontier,
-    /// None in a network without state proofs.
-    journal: Option<Journal>,
+    readers: ReadPool,
+    /// False in a network without state proofs.
+    has_journal: bool,
     /// The last executed block. `time` is its timestamp.
     last: BlockId,
     time: TimeMs,
@@ -64,6 +67,8 @@ pub struct ExecutedBlock {
 
 impl Executor {
     /// Resumes execution at the store's executed height, which a crash may have lowered.
+    ///
+    /// This migrates a store of format 3 or 4. It reads the whole state journal if the store has no saved index of it.
     ///
     /// # Errors
     /// If the store already has an executor, or a record that it needs is corrupt.
@@ -106,7 +111,7 @@ impl Executor {
         let Some(executed) = read_executed(database)? else {
             return Self::execute_genesis(store, pool, policy);
         };
-        let resume_state = ResumeState::read(database)?;
+        let derived = DerivedWriter::new(store, WriteOnlyPolicy::read(database)?);
         let lthash = read_meta(database, meta::LATTICE, decode_lthash)?;
         let lthash = required(lthash, Family::Meta, meta::LATTICE)?;
         let frontier = read_meta(database, meta::FRONTIER, schema::decode_frontier)?;
@@ -124,12 +129,12 @@ impl Executor {
         let header = read_required(store, executed.height, Store::header)?;
         let last = read_required(store, executed.height, Store::block_id)?;
         let membership = membership_of(&read_required(store, header.membership, Store::block)?)?;
-        let journal = membership
-            .parameters
-            .state_proofs
-            .then(|| journal::open(database, resume_state.as_ref()))
-            .transpose()?;
-        if executed.state_root != state_root_at(journal.as_ref(), executed.height) {
+        let has_journal = membership.parameters.state_proofs;
+        if has_journal {
+            // Loading the index checks the state root.
+            drop(store.lock_index()?);
+        }
+        if (!has_journal || executed.height == Height::ZERO) && executed.state_root != Hash::ZERO {
             return Err(mismatch(meta::EXECUTED));
         }
         let view = store.view()?;
@@ -138,17 +143,17 @@ impl Executor {
             None if store.has_upgraded_format()? => view.recorded_governance(&membership)?,
             None => Governance::genesis(&membership),
         };
+        // A snapshot would keep the migration from freeing space.
+        let computed_from = view.computed_from()?;
+        drop(view);
+        store.migrate()?;
         store.note_links(&governance);
         Ok(Self {
             governance,
             details: Vec::new(),
-            computed_from: view.computed_from()?,
+            computed_from,
             store: store.clone(),
-            derived: DerivedWriter::new(
-                store,
-                resume_state.map_or(WriteOnlyPolicy::Stored, ResumeState::into_policy),
-                true,
-            ),
+            derived,
             pool,
             progress: ExecutionProgress {
                 executed,
@@ -158,7 +163,8 @@ impl Executor {
             last,
             time: header.time,
             membership,
-            journal,
+            readers: ReadPool::default(),
+            has_journal,
         })
     }
 
@@ -168,9 +174,11 @@ impl Executor {
         let mut frontier = Frontier::new();
         log::push_chain_leaf(&mut frontier, &block.hash());
         let membership = membership_of(&block)?;
-        let mut derived = DerivedWriter::new(store, policy, false);
+        store.migrate()?;
+        let mut derived = DerivedWriter::new(store, policy);
         let has_journal = membership.parameters.state_proofs;
-        let journal = has_journal.then(|| journal::create(&mut derived)).transpose()?;
+        let mut index = has_journal.then(|| store.lock_index()).transpose()?;
+        put_entries(&mut derived, index.as_deref_mut(), &[JournalEntry::first()])?;
         let mut executor = Self {
             governance: Governance::genesis(&membership),
             details: Vec::new(),
@@ -183,10 +191,10 @@ impl Executor {
             last: block.id(),
             time: block.header().time,
             membership,
-            journal,
+            readers: ReadPool::default(),
+            has_journal,
         };
-        let (derived, journal) = (&mut executor.derived, executor.journal.as_ref());
-        put_progress(derived, &executor.progress, (&executor.frontier, journal), &[])?;
+        put_progress(&mut executor.derived, &executor.progress, &executor.frontier, &[]);
         executor.derived.finish_block(Height::ZERO)?;
         Ok(executor)
     }
@@ -221,27 +229,6 @@ impl Executor {
         &self.derived.write_only
     }
 
-    /// Returns a reader of the derived records, and the checksums of the write-only records if those are checksummed.
-    ///
-    /// # Errors
-    /// If flushing the overlay fails, which poisons the store.
-    pub(crate) fn derived_records(&mut self) -> Result<(DerivedReader<'_>, Option<&RecordChecksums>), StoreError> {
-        self.derived.prepare_scan()?;
-        let checksums = match &self.derived.write_only {
-            WriteOnlyPolicy::Checksummed(checksums) => Some(checksums),
-            WriteOnlyPolicy::Stored | WriteOnlyPolicy::Dropped => None,
-        };
-        Ok((self.derived.reader(), checksums))
-    }
-
-    /// Writes the verifier's overlay, if there is one, to the database.
-    ///
-    /// # Errors
-    /// If the write fails, which poisons the store.
-    pub(crate) fn flush_overlay(&mut self) -> Result<(), StoreError> {
-        self.derived.flush_overlay()
-    }
-
     /// Executes the next block, which must be committed and in the log.
     ///
     /// # Errors
@@ -259,34 +246,34 @@ impl Executor {
             self.membership = membership_of(block)?;
         }
         self.record_upgrades(block)?;
-        let pre_state = PreState::new(self.derived.reader(), self.journal.is_some());
+        let pre_state = PreState::new(&self.store, &self.readers, self.has_journal);
         let governed = execute::execute_governed(&self.pool, &pre_state, block, &self.membership, &self.governance);
         let governed = governed.map_err(|error| execution_error(error, id.height))?;
         let effects = &governed.effects;
         let all_changes = (!governed.computed.is_empty()).then(|| governed.all_changes());
         let changes = all_changes.as_deref().unwrap_or(&effects.changes);
-        let cached_entries = pre_state.into_journal_entries();
+        let entries = pre_state.journal_entries(id.height, changes)?;
         let mut frontier = self.frontier.clone();
         log::push_chain_leaf(&mut frontier, &id.hash);
 
         governed.governance.iter().for_each(|next| self.store.note_links(next));
         let write_guard = self.store.0.derived_write_lock.lock();
-        put_state(&mut self.derived, changes)?;
-        put_history(&mut self.derived, id.height, &effects.changes)?;
+        put_state(&mut self.derived, changes);
+        put_history(&mut self.derived, id.height, &effects.changes);
         if id.height >= self.computed_from {
-            put_computed(&mut self.derived, id.height, &governed)?;
+            put_computed(&mut self.derived, id.height, &governed);
         }
         self.store.0.position.lock().replay_set_complete_after = Some(block.header().time);
-        tx_index::put(&mut self.derived, block, effects, self.time)?;
-        if let Some(journal) = &mut self.journal {
-            journal::advance(&mut self.derived, journal, id.height, changes, cached_entries)?;
-        }
-        let root = state_root_at(self.journal.as_ref(), id.height);
-        let progress = self.progress.after(effects, root);
-        let trees = (&frontier, self.journal.as_ref());
-        put_progress(&mut self.derived, &progress, trees, &effects.results)?;
+        tx_index::put(&self.store, &mut self.derived, block, effects, self.time)?;
+        let mut index = self.has_journal.then(|| self.store.lock_index()).transpose()?;
+        let root = put_entries(&mut self.derived, index.as_deref_mut(), &entries);
+        let progress = self
+            .progress
+            .after(effects, root.map_err(|error| self.store.poison(error))?);
+        put_progress(&mut self.derived, &progress, &frontier, &effects.results);
         self.derived.finish_block(id.height)?;
         drop(write_guard);
+        index.into_iter().for_each(|mut index| index.checkpoint_if_due());
         self.store.tick_blob_gc();
 
         self.progress = progress;
@@ -334,72 +321,87 @@ fn execution_error(error: ExecuteError<StoreError>, height: Height) -> StoreErro
 }
 
 /// Writes a block's state changes.
-fn put_state(derived: &mut DerivedWriter, changes: &[KeyChange<'_>]) -> Result<(), StoreError> {
-    let values = changes.iter().filter_map(|change| match change.after {
-        Some(stored) => Some((&change.key, Some(schema::encode_state_value(stored)))),
-        None => change.before.is_some().then_some((&change.key, None)),
-    });
-    derived.put(Family::State, values)
+fn put_state(derived: &mut DerivedWriter, changes: &[KeyChange<'_>]) {
+    for change in changes
+        .iter()
+        .filter(|change| change.before.is_some() || change.after.is_some())
+    {
+        let value = change.after.map(schema::encode_state_value);
+        derived
+            .block
+            .put(Family::State, change.key.as_bytes(), value.as_deref());
+    }
 }
 
 /// Writes the history of the keys that a block's operations wrote.
-fn put_history(derived: &mut DerivedWriter, height: Height, changes: &[KeyChange<'_>]) -> Result<(), StoreError> {
-    let written = changes.iter().flat_map(|change| {
-        change.written.iter().map(move |written| {
-            let value = HistoryRecord {
-                deleted: written.deleted,
-                operation: written.operation,
-            };
-            let position = written.position;
+fn put_history(derived: &mut DerivedWriter, height: Height, changes: &[KeyChange<'_>]) {
+    for change in changes {
+        for &KeyWrite {
+            position,
+            operation,
+            deleted,
+        } in &change.written
+        {
             let key = schema::history_key(&change.key, Version { height, position });
-            (key, codec::encode(&value))
-        })
-    });
-    derived.put_write_only(Family::History, written)
+            derived.put_write_only(
+                Family::History,
+                &key,
+                &codec::encode(&HistoryRecord { deleted, operation }),
+            );
+        }
+    }
 }
 
 /// Writes the records that backfill cannot derive: the history of the keys that policies wrote, and the details.
-fn put_computed(derived: &mut DerivedWriter, height: Height, governed: &GovernedEffects<'_>) -> Result<(), StoreError> {
-    let written = governed.computed.iter().flat_map(|change| {
-        let writes = change.written.iter().zip(&change.values);
-        writes.map(|(written, (version, value))| {
-            let record = HistoryRecord {
-                deleted: written.deleted,
-                operation: written.operation,
-            };
+fn put_computed(derived: &mut DerivedWriter, height: Height, governed: &GovernedEffects<'_>) {
+    for change in &governed.computed {
+        for (&KeyWrite { operation, deleted, .. }, (version, value)) in change.written.iter().zip(&change.values) {
+            let record = HistoryRecord { deleted, operation };
             let value = schema::encode_computed_write(record, value.as_deref().unwrap_or_default());
-            (schema::history_key(&change.key, *version), value)
-        })
-    });
-    derived.put_write_only(Family::History, written)?;
-    let details = governed.details.iter();
-    let details = details.map(|&(position, detail)| (schema::detail_key(Version { height, position }), detail.code()));
-    derived.put_write_only(Family::Transactions, details)
+            derived.put_write_only(Family::History, &schema::history_key(&change.key, *version), &value);
+        }
+    }
+    for &(position, detail) in &governed.details {
+        let key = schema::detail_key(Version { height, position });
+        derived.put_write_only(Family::Transactions, &key, detail.code().as_bytes());
+    }
+}
+
+/// Appends entries to the journal and its index. Returns the new state root, which is zero without a journal.
+fn put_entries(
+    derived: &mut DerivedWriter,
+    index: Option<&mut OpenIndex>,
+    entries: &[JournalEntry],
+) -> Result<Hash, StoreError> {
+    let Some(OpenIndex { index, .. }) = index else {
+        return Ok(Hash::ZERO);
+    };
+    index.append(&runs::put(
+        &mut derived.block,
+        index.trees().size(),
+        entries,
+        &mut Vec::new(),
+    ))?;
+    Ok(index.trees().root())
 }
 
 /// Writes a block's results, and the metadata needed to resume execution after it.
 fn put_progress(
     derived: &mut DerivedWriter,
     progress: &ExecutionProgress,
-    (chain_frontier, journal): (&Frontier, Option<&Journal>),
+    chain_frontier: &Frontier,
     results: &[TransactionResult],
-) -> Result<(), StoreError> {
-    let executed = progress.executed;
+) {
+    let (block, executed) = (&mut derived.block, progress.executed);
     let outcomes = results.iter().map(|result| result.outcome).collect();
-    let record = ResultsRecord { executed, outcomes };
-    derived.put(
-        Family::Results,
-        [(height_key(executed.height), Some(codec::encode(&record)))],
-    )?;
-    let resume_state = derived.write_only.resume_state(journal.map(Journal::open));
-    let records = [
-        (meta::EXECUTED, codec::encode(&executed)),
-        (meta::LATTICE, progress.lattice.to_bytes().to_vec()),
-        (meta::FRONTIER, codec::encode(chain_frontier)),
-    ];
-    let resume_state = resume_state.map(|resume_state| (RESUME_STATE_KEY, codec::encode(&resume_state)));
-    let records = records.into_iter().chain(resume_state);
-    derived.put(Family::Meta, records.map(|(key, value)| (key, Some(value))))
+    let record = codec::encode(&ResultsRecord { executed, outcomes });
+    block.put(Family::Results, &height_key(executed.height), Some(&record));
+    block.put(Family::Meta, meta::EXECUTED, Some(&codec::encode(&executed)));
+    block.put(Family::Meta, meta::LATTICE, Some(&progress.lattice.to_bytes()));
+    block.put(Family::Meta, meta::FRONTIER, Some(&codec::encode(chain_frontier)));
+    if let Some(resume_state) = derived.write_only.resume_state() {
+        block.put(Family::Meta, RESUME_STATE_KEY, Some(&resume_state));
+    }
 }
 
 impl Drop for Executor {
@@ -418,12 +420,6 @@ impl Store {
         self.0.may_have_shards.store(has_shards, order);
         self.0.may_have_locks.store(governance.is_linked(), order);
     }
-}
-
-/// The state root for the execution commitment at `height`. It is zero for block 0, and without a journal.
-fn state_root_at(journal: Option<&Journal>, height: Height) -> Hash {
-    let journal = journal.filter(|_| height > Height::ZERO);
-    journal.map_or(Hash::ZERO, Journal::root)
 }
 
 fn membership_of(block: &Block) -> Result<Arc<Membership>, StoreError> {

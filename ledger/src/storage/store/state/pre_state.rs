@@ -1,53 +1,120 @@
-//! Execution's view of the store before a block: prior values and the replay-protection set.
+//! Execution's view of the store before a block: prior values, active journal entries and the replay-protection set.
 //!
-//! With a large state, every read waits for the disk. If the digest covers value hashes and the state journal is
-//! enabled, a key's current journal entry (in `places`) has all that execution needs, and a write needs that entry
-//! anyway. This takes one read instead of three, and relies on `state` and `places` agreeing on every key.
+//! If the digest covers value hashes and the state journal is enabled, one entry has all that a put needs. It is the
+//! key's own, with the prior value's hash, or else that of the key's predecessor. So a put does not read `state`, and
+//! relies on `state` and the journal agreeing on every key.
 
-use std::collections::HashMap;
+use std::ops::Bound::{self, Excluded, Included};
 
 use parking_lot::Mutex;
+use quipu_crypto::id::Height;
 
-use super::batch::DerivedReader;
+use super::read_pool::ReadPool;
 use crate::chain::state::{DigestMode, PriorValue, StateKey};
-use crate::execution::execute::{GovernedView, ReplayKey, StateView};
-use crate::proofs::journal::ActiveEntry;
-use crate::storage::store::error::StoreError;
+use crate::execution::execute::{GovernedView, KeyChange, ReplayKey, StateView};
+use crate::proofs::journal::{self, ActiveEntries, ActiveEntry, JournalEntry};
+use crate::storage::store::db::read_error;
+use crate::storage::store::error::{RecordCorruption, StoreError};
+use crate::storage::store::journal::IndexedEntry;
 use crate::storage::store::schema::Family;
-use crate::storage::store::{decoded, required, schema};
-
-/// The current journal entries that were read while executing a block.
-pub(crate) type CachedJournalEntries = HashMap<StateKey, ActiveEntry>;
+use crate::storage::store::{Store, corrupt_record, decoded, schema};
 
 /// The state before the block being executed.
 pub(crate) struct PreState<'d> {
-    reader: DerivedReader<'d>,
+    store: &'d Store,
+    readers: &'d ReadPool,
     has_journal: bool,
-    cached_entries: Mutex<CachedJournalEntries>,
+    /// The active entries that were read for prior values, so that the journal's update need not read them again.
+    read_entries: Mutex<Vec<IndexedEntry>>,
 }
 
 impl<'d> PreState<'d> {
-    pub(crate) fn new(reader: DerivedReader<'d>, has_journal: bool) -> Self {
+    pub(crate) fn new(store: &'d Store, readers: &'d ReadPool, has_journal: bool) -> Self {
         Self {
-            reader,
+            store,
+            readers,
             has_journal,
-            cached_entries: Mutex::default(),
+            read_entries: Mutex::default(),
         }
     }
 
-    /// Returns the entries read so far, so that the journal update need not read them again.
-    pub(crate) fn into_journal_entries(self) -> CachedJournalEntries {
-        self.cached_entries.into_inner()
+    /// The entries that the block at `height` appends to the journal.
+    pub(crate) fn journal_entries(
+        mut self,
+        height: Height,
+        changes: &[KeyChange<'_>],
+    ) -> Result<Vec<JournalEntry>, StoreError> {
+        if !self.has_journal {
+            return Ok(Vec::new());
+        }
+        self.read_entries
+            .get_mut()
+            .sort_by(|left, right| left.key().cmp(right.key()));
+        let entries = journal::entries_for_block(&mut self, height, changes)?;
+        // A link that does not point upwards means that `state` has lost a key which the journal has. Report that now,
+        // or the journal would diverge from other nodes' with no clue why.
+        let mut links = entries
+            .iter()
+            .filter_map(|entry| entry.key.as_ref().zip(entry.link.next.as_ref()));
+        match links.find(|(key, next)| key >= next) {
+            Some((_, lost)) => Err(corrupt_record(
+                Family::State,
+                lost.as_bytes(),
+                RecordCorruption::Missing,
+            )),
+            None => Ok(entries),
+        }
+    }
+
+    /// The last key within `end`, and its active entry. `read_entries` must be sorted.
+    fn last_within(&mut self, end: Bound<&[u8]>) -> Result<(Option<StateKey>, ActiveEntry), StoreError> {
+        let read = self.read_entries.get_mut();
+        let (within, _) = read.split_at(read.partition_point(|entry| entry.is_within(end)));
+        let IndexedEntry { index, entry } = match within.last().filter(|entry| entry.is_last_within(end)) {
+            Some(entry) => entry.clone(),
+            None => self.store.read_index(|index| index.last_within(end))?,
+        };
+        Ok((
+            entry.key,
+            ActiveEntry {
+                index,
+                link: entry.link,
+            },
+        ))
+    }
+
+    /// Looks up `keys` and maps each result with `decode`, in the order of `keys`.
+    fn get_many<K: AsRef<[u8]> + Sync, T: Send>(
+        &self,
+        family: Family,
+        keys: &[K],
+        decode: impl Fn(&K, Option<&[u8]>) -> Result<T, StoreError> + Sync,
+    ) -> Result<Vec<T>, StoreError> {
+        let database = &self.store.0.database;
+        // Index first, or the pool mistakes indexing for a slow disk.
+        database.index_overlay(family);
+        self.readers
+            .read(keys, |chunk| database.get_many(family, chunk, &decode))
     }
 
     fn read_from_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<PriorValue>>, StoreError> {
-        self.reader.get_many(Family::Places, keys, |key, bytes| {
-            let Some(bytes) = bytes else { return Ok(None) };
-            let entry = decoded(Family::Places, key.as_bytes(), schema::decode_place(bytes))?;
-            let hash = required(entry.link.value, Family::Places, key.as_bytes())?;
-            let (key, version, stand_in) = (key.clone(), entry.link.version, hash.as_bytes().to_vec());
-            self.cached_entries.lock().insert(key, entry);
-            Ok(Some(PriorValue { version, stand_in }))
+        self.store.read_index(|index| {
+            let (mut values, mut entries) = (Vec::with_capacity(keys.len()), Vec::<IndexedEntry>::new());
+            for key in keys.iter().map(StateKey::as_bytes) {
+                if !entries.last().is_some_and(|last| last.is_last_within(Included(key))) {
+                    entries.push(index.last_within(Included(key))?);
+                }
+                let link = entries
+                    .last()
+                    .filter(|last| last.key() == key)
+                    .map(|own| &own.entry.link);
+                values.push(link.and_then(|link| {
+                    let (version, stand_in) = (link.version, link.value?.as_bytes().to_vec());
+                    Some(PriorValue { version, stand_in })
+                }));
+            }
+            self.read_entries.lock().append(&mut entries);
+            Ok(values)
         })
     }
 
@@ -56,7 +123,7 @@ impl<'d> PreState<'d> {
         keys: &[StateKey],
         digest_mode: DigestMode,
     ) -> Result<Vec<Option<PriorValue>>, StoreError> {
-        self.reader.get_many(Family::State, keys, |key, bytes| {
+        self.get_many(Family::State, keys, |key, bytes| {
             let Some(bytes) = bytes else { return Ok(None) };
             let stored = decoded(Family::State, key.as_bytes(), schema::decode_state_value(bytes))?;
             Ok(Some(digest_mode.prior_value(stored)))
@@ -66,7 +133,7 @@ impl<'d> PreState<'d> {
 
 impl GovernedView for PreState<'_> {
     fn whole_values(&self, keys: &[StateKey]) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
-        self.reader.get_many(Family::State, keys, |key, bytes| {
+        self.get_many(Family::State, keys, |key, bytes| {
             let Some(bytes) = bytes else { return Ok(None) };
             let stored = decoded(Family::State, key.as_bytes(), schema::decode_state_value(bytes))?;
             Ok(Some(stored.value))
@@ -74,7 +141,10 @@ impl GovernedView for PreState<'_> {
     }
 
     fn has_prefix(&self, prefix: &StateKey) -> Result<bool, StoreError> {
-        self.reader.has_prefix(Family::State, prefix.as_bytes())
+        let mut records = self.store.0.database.iterate(Family::State)?;
+        records.seek(prefix);
+        records.status().map_err(|error| read_error(Family::State, error))?;
+        Ok(records.key().is_some_and(|key| key.starts_with(prefix.as_bytes())))
     }
 }
 
@@ -83,14 +153,36 @@ impl StateView for PreState<'_> {
 
     fn values(&self, keys: &[StateKey], digest_mode: DigestMode) -> Result<Vec<Option<PriorValue>>, StoreError> {
         match digest_mode {
-            DigestMode::Hashes if self.has_journal => self.read_from_journal(keys),
+            DigestMode::Hashes if self.has_journal => self.readers.read(keys, |keys| self.read_from_journal(keys)),
             DigestMode::Hashes | DigestMode::Values => self.read_from_state(keys, digest_mode),
         }
     }
 
     fn seen(&self, ids: &[ReplayKey]) -> Result<Vec<bool>, StoreError> {
         let keys: Vec<[u8; 40]> = ids.iter().map(schema::recent_key).collect();
-        self.reader
-            .get_many(Family::Recent, &keys, |_, value| Ok(value.is_some()))
+        self.get_many(Family::Recent, &keys, |_, value| Ok(value.is_some()))
+    }
+}
+
+impl ActiveEntries for PreState<'_> {
+    type Error = StoreError;
+
+    fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<ActiveEntry>>, StoreError> {
+        let entries = keys
+            .iter()
+            .map(|key| match self.last_within(Included(key.as_bytes()))? {
+                (Some(found), entry) if found == **key => Ok(Some(entry)),
+                // Treating the key as new would make this node's journal diverge.
+                _ => Err(corrupt_record(
+                    Family::State,
+                    key.as_bytes(),
+                    RecordCorruption::Dangling,
+                )),
+            });
+        entries.collect()
+    }
+
+    fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, ActiveEntry), StoreError> {
+        self.last_within(Excluded(key.as_bytes()))
     }
 }

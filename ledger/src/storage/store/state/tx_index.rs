@@ -38,6 +38,7 @@ impl Store {
 
 /// Records a block's transaction ids and evicts expired ones. `previous_time` is the previous block's time.
 pub(crate) fn put(
+    store: &Store,
     derived: &mut DerivedWriter,
     block: &Block,
     effects: &Effects<'_>,
@@ -53,26 +54,26 @@ pub(crate) fn put(
     let (previous_boundary, boundary) = (replay_boundary(previous_time), replay_boundary(block.header().time));
     if boundary > previous_boundary {
         let (from, to) = schema::eviction_range(previous_boundary, boundary);
-        derived.delete_range(Family::Recent, &from, &to);
+        derived.block.delete_range(Family::Recent, &from, &to);
     }
     let mut new_entries: Vec<(ReplayKey, Version)> = effects.first.iter().copied().filter_map(at).collect();
-    let positions = new_entries
-        .iter()
-        .map(|(entry, version)| (entry.id.0.as_bytes(), schema::encode_position(*version)));
-    derived.put_write_only(Family::Transactions, positions)?;
     // Neighbouring keys are indexed faster.
     new_entries.sort_unstable_by_key(|(entry, _)| *entry);
-    derived.put(
-        Family::Recent,
-        new_entries
-            .iter()
-            .map(|(entry, _)| (schema::recent_key(entry), Some([]))),
-    )?;
+    for (entry, version) in &new_entries {
+        derived.put_write_only(
+            Family::Transactions,
+            entry.id.0.as_bytes(),
+            &schema::encode_position(*version),
+        );
+        derived.block.put(Family::Recent, &schema::recent_key(entry), Some(&[]));
+    }
     // An expired transaction may have been executed before, so check the index: an id keeps its first position.
     for (entry, version) in effects.expired.iter().copied().filter_map(at) {
         let id = entry.id.0.as_bytes();
-        if !derived.reader().contains(Family::Transactions, id)? {
-            derived.put(Family::Transactions, [(id, Some(schema::encode_position(version)))])?;
+        if !store.0.database.contains(Family::Transactions, id)? {
+            derived
+                .block
+                .put(Family::Transactions, id, Some(&schema::encode_position(version)));
         }
     }
     Ok(())

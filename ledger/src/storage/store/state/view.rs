@@ -20,9 +20,9 @@ use crate::chain::operation::{Namespace, Operation, Version};
 use crate::chain::result::{Outcome, TransactionResult};
 use crate::chain::state::{StateEntry, StateKey};
 use crate::encoding::codec;
-use crate::storage::store::db::bulk_read;
 use crate::storage::store::db::cursor::Cursor;
 use crate::storage::store::db::snapshot::Snapshot;
+use crate::storage::store::db::{bulk_read, read_error};
 use crate::storage::store::error::{BlockCorruption, RecordCorruption, StoreError};
 use crate::storage::store::schema::{Family, HistoryRecord, ResultsRecord, StoredWrite, height_key, meta};
 use crate::storage::store::{Store, corrupt_record, decoded, schema};
@@ -111,50 +111,12 @@ impl Store {
         Ok(view)
     }
 
-    /// Iterates over the current records of a column family, in key order.
-    ///
-    /// # Errors
-    /// If the database fails.
-    pub fn records(&self, family: Family) -> Result<RawRecords<'_>, StoreError> {
-        Ok(RawRecords::new(self.0.database.iterate(family)?, &[]))
-    }
-
     /// The execution commitment at `height`, or `None` if the store has no results for that height.
     ///
     /// # Errors
     /// If the record is corrupt.
     pub fn executed_at(&self, height: Height) -> Result<Option<ExecutionCommitment>, StoreError> {
         Ok(self.view()?.results(height)?.map(|record| record.executed))
-    }
-}
-
-/// An iterator over the undecoded keys and values of a column family, in key order.
-pub struct RawRecords<'s> {
-    records: Cursor<'s>,
-    ended: bool,
-}
-
-impl<'s> RawRecords<'s> {
-    pub(crate) fn new(mut records: Cursor<'s>, from: &[u8]) -> Self {
-        records.seek(from);
-        Self { records, ended: false }
-    }
-}
-
-impl Iterator for RawRecords<'_> {
-    type Item = Result<(Box<[u8]>, Box<[u8]>), StoreError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.ended {
-            return None;
-        }
-        if let Some((key, value)) = self.records.item() {
-            let record = (key.into(), value.into());
-            self.records.next();
-            return Some(Ok(record));
-        }
-        self.ended = true;
-        self.records.status().err().map(|error| Err(error.into()))
     }
 }
 
@@ -326,20 +288,21 @@ impl ReadView<'_> {
             .transpose()
     }
 
-    /// Iterates over the records of a column family, in key order.
-    ///
-    /// # Errors
-    /// If the database fails.
-    pub fn records(&self, family: Family) -> Result<RawRecords<'_>, StoreError> {
-        self.records_from(family, &[])
-    }
-
-    /// Iterates over the records of a column family from key `from` on, in key order.
-    ///
-    /// # Errors
-    /// If the database fails.
-    pub fn records_from(&self, family: Family, from: &[u8]) -> Result<RawRecords<'_>, StoreError> {
-        Ok(RawRecords::new(self.iterate(family, bulk_read())?, from))
+    /// The first block after `height` that wrote a key.
+    pub(crate) fn first_written(&self, key: &StateKey, height: Height) -> Result<Option<Height>, StoreError> {
+        let first = Version {
+            height: height.next(),
+            position: 0,
+        };
+        let mut records = self.iterate(Family::History, ReadOptions::default())?;
+        records.seek(schema::history_key(key, first));
+        let prefix = schema::history_prefix(key);
+        let Some(found) = records.key().filter(|found| found.starts_with(&prefix)) else {
+            records.status().map_err(|error| read_error(Family::History, error))?;
+            return Ok(None);
+        };
+        let (_, version) = decoded(Family::History, found, schema::decode_history_key(found))?;
+        Ok(Some(version.height))
     }
 
     pub(crate) fn get_raw(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {

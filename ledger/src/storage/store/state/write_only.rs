@@ -1,10 +1,8 @@
-//! The policy for write-only records, which execution never reads back: key history, the transaction index and journal
-//! entries. They make up most of a block's derived data.
+//! The policy for write-only records, which execution never reads back: key history and the transaction index.
 //!
 //! A node stores them to answer queries. A verifier only adds them to a multiset checksum, and compares that with the
 //! checksum of the copy under audit. The policy does not affect the results of execution.
 
-use quipu_crypto::merkle::{Frontier, MAX_PATH};
 use quipu_crypto::multiset_checksum::{MultisetChecksum, MultisetChecksumKey};
 use serde::{Deserialize, Serialize};
 
@@ -14,11 +12,11 @@ use crate::storage::store::error::StoreError;
 use crate::storage::store::read_meta;
 use crate::storage::store::schema::Family;
 
-/// The key in `meta` of the [`ResumeState`]. Only a verifier's replay store has it.
+/// The key in `meta` of the policy, with its checksums so far. Only a verifier's replay store has it.
 pub(crate) const RESUME_STATE_KEY: &[u8] = b"left";
 
 /// The column families with write-only records.
-const WRITE_ONLY_FAMILIES: [Family; 3] = [Family::History, Family::Transactions, Family::Journal];
+const WRITE_ONLY_FAMILIES: [Family; 2] = [Family::History, Family::Transactions];
 
 /// What the executor does with write-only records.
 #[derive(Debug)]
@@ -39,14 +37,6 @@ pub(crate) struct RecordChecksums {
     tallies: [MultisetChecksum; WRITE_ONLY_FAMILIES.len()],
     #[serde(skip)]
     record: Vec<u8>,
-}
-
-/// What a verifier stores instead of the write-only records, so that it can resume.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ResumeState {
-    counts: Option<RecordChecksums>,
-    /// The Merkle frontier over the journal entries after the last complete subtree.
-    pub(crate) open: Frontier,
 }
 
 impl RecordChecksums {
@@ -86,32 +76,24 @@ impl RecordChecksums {
 }
 
 impl WriteOnlyPolicy {
-    /// The state needed to resume from here, or `None` if the records themselves are stored.
-    pub(crate) fn resume_state(&self, open_subtree: Option<&Frontier>) -> Option<ResumeState> {
+    /// The value under [`RESUME_STATE_KEY`], or `None` if the records themselves are stored.
+    pub(crate) fn resume_state(&self) -> Option<Vec<u8>> {
         let checksums = match self {
             Self::Stored => return None,
-            Self::Checksummed(checksums) => Some(checksums.clone()),
+            Self::Checksummed(checksums) => Some(checksums),
             Self::Dropped => None,
         };
-        let open_subtree = open_subtree.cloned().unwrap_or_default();
-        Some(ResumeState {
-            counts: checksums,
-            open: open_subtree,
-        })
-    }
-}
-
-impl ResumeState {
-    /// Returns `None` for a store that keeps its write-only records.
-    pub(crate) fn read(database: &Database) -> Result<Option<Self>, StoreError> {
-        // The frontier's two numbers and its hashes, the key, and the checksums.
-        const CAP: usize = 32 + MAX_PATH * 32 + 128;
-        read_meta(database, RESUME_STATE_KEY, |bytes| codec::decode(bytes, CAP))
+        Some(codec::encode(&checksums))
     }
 
-    /// The policy with which to continue.
-    pub(crate) fn into_policy(self) -> WriteOnlyPolicy {
-        self.counts
-            .map_or(WriteOnlyPolicy::Dropped, WriteOnlyPolicy::Checksummed)
+    /// The policy with which execution continues in `database`.
+    pub(crate) fn read(database: &Database) -> Result<Self, StoreError> {
+        Ok(
+            match read_meta(database, RESUME_STATE_KEY, |bytes| codec::decode(bytes, 128))? {
+                None => Self::Stored,
+                Some(Some(checksums)) => Self::Checksummed(checksums),
+                Some(None) => Self::Dropped,
+            },
+        )
     }
 }

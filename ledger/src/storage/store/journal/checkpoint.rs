@@ -1,0 +1,198 @@
+//! The index's two files in a store's directory: the [cache](super::cache), and a checkpoint of all that the index keeps
+//! in memory. Both are disposable.
+//!
+//! The checkpoint is a list of frames: a [`Header`], each subtree, and the first key and the slots of each leaf. A frame
+//! is its length (2 bytes), its contents, and the CRC-32 of the contents of all frames so far (4), little-endian.
+//!
+//! Each checkpoint also appends a *seal* to the cache: a record with the state root. The cache only grows, so a seal
+//! with the checkpoint's root shows that the records before it belong to the same history.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::path::Path;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+
+use quipu_crypto::hash::HASH_LENGTH;
+use quipu_crypto::merkle::Frontier;
+use serde::{Deserialize, Serialize};
+
+use super::cache::{self, Cache};
+use super::key_tree::{KeyTree, MAX_SLOTS};
+use super::{JournalIndex, widen, write_error};
+use crate::encoding::codec;
+use crate::proofs::journal::{Journal, Subtree};
+use crate::storage::store::StoreError;
+use crate::storage::store::db::Database;
+
+const CACHE_FILE: &str = "journal.cache";
+const CHECKPOINT_FILE: &str = "journal.index";
+const UNFINISHED_FILE: &str = "journal.index.new";
+/// The layout of both files. With any other, the index is built again.
+const VERSION: u8 = 1;
+/// The fewest entries between two checkpoints. After a crash, the entries since the last one are indexed again.
+const MIN_INTERVAL: usize = 500_000;
+/// The same for each leaf, which bounds the bytes of checkpoints for an entry.
+const INTERVAL_PER_LEAF: usize = MAX_SLOTS / 8;
+const BUFFER_BYTES: usize = 256 * 1024;
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    version: u8,
+    /// The offset of the seal in the cache.
+    seal: u64,
+    subtrees: usize,
+    leaves: usize,
+    open: Frontier,
+}
+
+/// Writes checkpoints. A failure only makes the next start slower, so it is logged.
+pub(super) struct Checkpointer {
+    database: Arc<Database>,
+    /// The size of the journal at the last checkpoint.
+    saved: u64,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Checkpointer {
+    pub(super) fn new(database: &Arc<Database>, saved: u64) -> Self {
+        Self {
+            database: Arc::clone(database),
+            saved,
+            thread: None,
+        }
+    }
+
+    pub(super) fn is_due(&self, index: &JournalIndex) -> bool {
+        let interval = index
+            .keys
+            .leaves()
+            .len()
+            .saturating_mul(INTERVAL_PER_LEAF)
+            .max(MIN_INTERVAL);
+        index.trees.size().saturating_sub(self.saved) >= widen(interval)
+            && self.thread.as_ref().is_none_or(JoinHandle::is_finished)
+    }
+
+    /// Writes a checkpoint. Another thread puts it in place, once the database and the cache are durable up to it.
+    pub(super) fn start(&mut self, index: &mut JournalIndex) {
+        self.wait();
+        if index.is_damaged || index.trees.size() == self.saved {
+            return;
+        }
+        self.saved = index.trees.size();
+        let (database, cache) = (Arc::clone(&self.database), Arc::clone(index.cache.file()));
+        let started = write(self.database.dir(), index).and_then(|file| {
+            thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
+                install(&database, &cache, &file).unwrap_or_else(|error| abandon(database.dir(), &error));
+            })
+        });
+        self.thread = started.map_err(|error| abandon(self.database.dir(), &error)).ok();
+    }
+
+    pub(super) fn wait(&mut self) {
+        let _panic_was_printed = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+impl Drop for Checkpointer {
+    fn drop(&mut self) {
+        self.wait();
+    }
+}
+
+fn write(dir: &Path, index: &mut JournalIndex) -> io::Result<File> {
+    let header = Header {
+        version: VERSION,
+        seal: index.cache.push(u64::MAX, index.trees.root().as_bytes()),
+        subtrees: index.trees.subtrees().len(),
+        leaves: index.keys.leaves().len(),
+        open: index.trees.open().clone(),
+    };
+    index.cache.write()?;
+    let mut file = BufWriter::with_capacity(BUFFER_BYTES, File::create(dir.join(UNFINISHED_FILE))?);
+    let mut checksum = crc32fast::Hasher::new();
+    let mut frame = |bytes: &[u8]| {
+        checksum.update(bytes);
+        file.write_all(&u16::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
+        file.write_all(bytes)?;
+        file.write_all(&checksum.clone().finalize().to_le_bytes())
+    };
+    frame(&codec::encode(&header))?;
+    for subtree in index.trees.subtrees() {
+        frame(&subtree.to_bytes())?;
+    }
+    for leaf in index.keys.leaves() {
+        let (first_key, slots) = leaf.ok_or(ErrorKind::InvalidData)?;
+        frame(first_key)?;
+        frame(slots.as_flattened())?;
+    }
+    Ok(file.into_inner()?)
+}
+
+fn install(database: &Database, cache: &File, checkpoint: &File) -> io::Result<()> {
+    database.flush().map_err(io::Error::other)?;
+    cache.sync_data()?;
+    checkpoint.sync_data()?;
+    fs::rename(
+        database.dir().join(UNFINISHED_FILE),
+        database.dir().join(CHECKPOINT_FILE),
+    )
+}
+
+fn abandon(dir: &Path, error: &io::Error) {
+    tracing::warn!(%error, "cannot write {CHECKPOINT_FILE}; the next start will take longer");
+    let _may_be_absent = fs::remove_file(dir.join(UNFINISHED_FILE));
+}
+
+/// Loads the index as of its checkpoint. Returns `None` if a file is missing, damaged, or does not go with the other.
+pub(super) fn read(dir: &Path, memory_limit: usize) -> Option<JournalIndex> {
+    let mut file = BufReader::with_capacity(BUFFER_BYTES, File::open(dir.join(CHECKPOINT_FILE)).ok()?);
+    let mut checksum = crc32fast::Hasher::new();
+    let mut frame = || {
+        let (mut length, mut stored) = ([0; 2], [0; 4]);
+        file.read_exact(&mut length).ok()?;
+        let mut bytes = vec![0; u16::from_le_bytes(length).into()];
+        file.read_exact(&mut bytes)
+            .and_then(|()| file.read_exact(&mut stored))
+            .ok()?;
+        checksum.update(&bytes);
+        (checksum.clone().finalize().to_le_bytes() == stored).then_some(bytes)
+    };
+    let header: Header = codec::decode(&frame()?, 4096)
+        .ok()
+        .filter(|header: &Header| header.version == VERSION)?;
+    let subtrees = (0..header.subtrees).map(|_| Subtree::from_bytes(&frame()?));
+    let trees = Journal::restore(subtrees.collect::<Option<_>>()?, header.open);
+    let mut keys = KeyTree::new(dir, memory_limit);
+    for _ in 0..header.leaves {
+        keys.insert(frame()?.into(), frame()?.as_chunks().0).ok()?;
+    }
+    let length = header.seal.checked_add(widen(cache::record_bytes(HASH_LENGTH)))?;
+    let cache = Cache::new(
+        File::options().read(true).write(true).open(dir.join(CACHE_FILE)).ok()?,
+        length,
+    );
+    cache.read(header.seal, |_, root| (root == trees.root().as_bytes()).then_some(()))?;
+    cache.file().set_len(length).ok()?;
+    Some(JournalIndex::new(trees, cache, keys))
+}
+
+/// Replaces the files with those of an empty index.
+pub(super) fn create(dir: &Path, memory_limit: usize) -> Result<JournalIndex, StoreError> {
+    remove_files(dir)?;
+    let file = File::create_new(dir.join(CACHE_FILE)).map_err(|error| write_error(dir, &error))?;
+    Ok(JournalIndex::new(
+        Journal::empty(),
+        Cache::new(file, 0),
+        KeyTree::new(dir, memory_limit),
+    ))
+}
+
+pub(super) fn remove_files(dir: &Path) -> Result<(), StoreError> {
+    let paths = [CHECKPOINT_FILE, UNFINISHED_FILE, CACHE_FILE].map(|name| dir.join(name));
+    paths.iter().try_for_each(|path| match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(write_error(path, &error)),
+        _ => Ok(()),
+    })
+}
