@@ -59,6 +59,8 @@ impl AtomicFile {
     }
 
     /// Renames the file to its final name and syncs the directory. The caller must have synced the contents.
+    ///
+    /// A failure leaves no file behind, because that would make the next attempt fail too.
     pub(crate) fn commit(self) -> io::Result<()> {
         match renameat_with(CWD, &self.temp_path, CWD, &self.path, RenameFlags::NOREPLACE) {
             // Some file systems do not support `RENAME_NOREPLACE`.
@@ -68,6 +70,7 @@ impl AtomicFile {
             renamed => renamed?,
         }
         sync_dir_if_possible(self.path.parent().unwrap_or(Path::new(".")))
+            .inspect_err(|_| drop(fs::remove_file(&self.path)))
     }
 }
 

@@ -49,12 +49,15 @@ impl SignedFileWriter {
             file,
             path: path.to_owned(),
         };
-        writer.write(format!("{MAGIC} {VERSION} {network}\n").as_bytes())?;
         let dir = path
             .parent()
             .filter(|dir| !dir.as_os_str().is_empty())
             .unwrap_or(Path::new("."));
-        sync_dir_if_possible(dir).map_err(|error| CliError::file(dir, "sync", &error))?;
+        // A file without transactions would only make the next attempt fail.
+        writer
+            .write(format!("{MAGIC} {VERSION} {network}\n").as_bytes())
+            .and_then(|()| sync_dir_if_possible(dir).map_err(|error| CliError::file(dir, "sync", &error)))
+            .inspect_err(|_| drop(std::fs::remove_file(path)))?;
         Ok(writer)
     }
 
