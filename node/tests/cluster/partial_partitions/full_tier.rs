@@ -34,6 +34,8 @@ fn in_a_line_an_inner_node_leads_and_keeps_leading() {
     let (old_leader, _) = network.settle();
     let line = Topology::line(NODES, old_leader);
     assert_writes_resume(&network, &line);
+    // The old leader can acknowledge no write now, but reports that it leads until its own timeout.
+    wait_until("another node leads", || leadership(&network).0 != old_leader);
     let leader = stable_leader(&network);
     let neighbours: Vec<usize> = (0..NODES).filter(|node| line.links(leader, *node)).collect();
     assert_eq!(neighbours.len(), 2, "node {leader} is at an end of the line");
