@@ -30,7 +30,7 @@ use clap::builder::RangedI64ValueParser;
 use clap::{Args, ValueEnum};
 use keys::{KeyDistribution, KeySpace};
 use load::LoadGenerator;
-use payments::{BenchAsset, DEFAULT_HOT_PERCENT, PAYMENT_BYTES};
+use payments::{BenchAsset, DEFAULT_HOT_PERCENT, PAYMENT_BYTES, PaymentIds};
 use presign::{BenchPlan, DEFAULT_MEMORY_MIB, StepQueue};
 use quipu_client::Client;
 use quipu_client::protocol::{Consistency, Rejection, RequestBody};
@@ -153,6 +153,11 @@ pub(crate) struct Bench {
     /// Run this many operations instead of running for a fixed time.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_OPERATIONS))]
     transactions: Option<u64>,
+    /// Prepare this many operations for a timed closed loop, which ends early if it uses them up (default: 4,000 for
+    /// each client and second, up to 40,000 for each second).
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=MAX_OPERATIONS))]
+    #[arg(conflicts_with_all = ["transactions", "rate"])]
+    prepare: Option<u64>,
     /// Open loop: schedule this many operations per second, whether or not earlier ones have completed.
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
@@ -168,8 +173,8 @@ pub(crate) struct Bench {
     /// What the transactions do.
     #[arg(long, value_enum, default_value_t)]
     workload: Workload,
-    /// Number of members that take turns to sign the transactions of the put workload, up to 4096. A development
-    /// network gets the members that it lacks.
+    /// Number of members that sign, up to 4096. They take turns to sign puts. With payments, each owns a share of the
+    /// accounts and signs the payments from them. A development network gets the members that it lacks.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = count_up_to(limits::MAX_MEMBERS))]
     senders: u32,
     /// Number of puts in each transaction of the put workload, up to 1024 and 256 KiB in total. --transactions and
@@ -193,8 +198,11 @@ pub(crate) struct Bench {
     /// Percentage of payments in which one hot account is the payer or the payee (default: 50).
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(0..=100))]
     hot: Option<u32>,
+    /// How the ids of payments are chosen (default: ascending).
+    #[arg(long, value_enum)]
+    ids: Option<PaymentIds>,
     /// Random seed for choosing keys, values and reads; the same seed gives the same sequence, except for
-    /// `--keys random`.
+    /// `--keys random` and `--ids random`.
     #[arg(long, value_name = "NUMBER", default_value_t = 1)]
     seed: u64,
     /// Percentage of operations that are reads in the mixed workload (default: 50).
@@ -242,23 +250,9 @@ impl Bench {
             plan.check_transaction_size()?;
         }
         session.new_client(self.through.as_deref())?;
-        if self.senders > 1 {
-            let senders = Senders {
-                global,
-                identity: &self.identity,
-                session: &session,
-                membership: &membership,
-                namespace: &plan.namespace,
-            };
-            let keys = senders.ensure(self.senders, output)?.into_iter();
-            plan.senders = keys.map(|key| plan.signer.for_sender(key)).collect();
-        }
+        let changes = self.prepare_network(global, &session, &mut plan, output)?;
         let plan = Arc::new(plan);
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        let changes = match self.workload {
-            Workload::Payments => assets_namespace::ensure(global, &self.identity, &session, &plan.namespace, output)?,
-            _ => NetworkChanges::default(),
-        };
         // Preload before signing anything, because writing many keys can take longer than a transaction's lifetime.
         if self.workload != Workload::Put {
             preload(&session, &plan, timeout, output)?;
@@ -307,6 +301,45 @@ impl Bench {
         output.data(&report, report::text(&report))?;
         self.write_html(&report, output)?;
         measured.stats.check_valid()
+    }
+
+    /// Ensures that the network has the run's namespace and senders, and adds the senders and the asset to `plan`.
+    fn prepare_network(
+        &self,
+        global: &GlobalArgs,
+        session: &Session,
+        plan: &mut BenchPlan,
+        output: Output,
+    ) -> Result<NetworkChanges, CliError> {
+        let (identity, namespace) = (&self.identity, &plan.namespace);
+        let changes = match self.workload {
+            Workload::Payments => assets_namespace::ensure(global, identity, session, namespace, output)?,
+            _ if self.senders == 1 => return Ok(NetworkChanges::default()),
+            _ => NetworkChanges::default(),
+        };
+        let membership = &current_membership(session)?;
+        let senders = Senders {
+            global,
+            identity,
+            session,
+            membership,
+            namespace,
+        };
+        let (keys, names) = senders.ensure(self.senders, output)?;
+        plan.senders = keys.into_iter().map(|key| plan.signer.for_sender(key)).collect();
+        if self.workload == Workload::Payments {
+            let owners = names.into_iter().map(|name| Name::new(name).map(Owner::Member));
+            let owners = owners.collect::<Result<_, _>>()?;
+            let (hot_percent, ids) = (self.hot.unwrap_or(DEFAULT_HOT_PERCENT), self.ids.unwrap_or_default());
+            plan.asset = Some(BenchAsset::new(
+                namespace,
+                owners,
+                plan.space.clone(),
+                hot_percent,
+                ids,
+            )?);
+        }
+        Ok(changes)
     }
 
     fn write_html(&self, report: &Value, output: Output) -> Result<(), CliError> {
@@ -382,11 +415,12 @@ impl Bench {
             );
             return Err(CliError::usage(text).hint("choose --keys uniform or --keys zipf"));
         }
-        for (option, count) in [("--senders", self.senders), ("--operations", self.operations)] {
-            if count > 1 && self.workload != Workload::Put {
-                let text = format!("{option} applies only to --workload put");
-                return Err(CliError::usage(text).hint(format!("leave out {option}")));
-            }
+        if self.senders > 1 && !matches!(self.workload, Workload::Put | Workload::Payments) {
+            let text = "--senders applies only to --workload put and --workload payments";
+            return Err(CliError::usage(text).hint("leave out --senders"));
+        }
+        if self.operations > 1 && self.workload != Workload::Put {
+            return Err(CliError::usage("--operations applies only to --workload put").hint("leave out --operations"));
         }
         if self.key_space.is_some() && self.workload == Workload::Transfer {
             let text = "--workload transfer checks the sum of all its accounts, so it cannot share its keys with other \
@@ -396,13 +430,23 @@ impl Bench {
         if self.workload == Workload::Payments {
             return self.check_payment_options();
         }
-        if self.hot.is_some() {
-            return Err(CliError::usage("--hot applies only to payments").hint("add --workload payments"));
+        for (option, is_given) in [("--hot", self.hot.is_some()), ("--ids", self.ids.is_some())] {
+            if is_given {
+                let text = format!("{option} applies only to payments");
+                return Err(CliError::usage(text).hint("add --workload payments"));
+            }
         }
         Ok(())
     }
 
     fn check_payment_options(&self) -> Result<(), CliError> {
+        if self.senders > self.key_count {
+            let text = format!(
+                "{} senders cannot each own one of {} accounts",
+                self.senders, self.key_count
+            );
+            return Err(CliError::usage(text).hint("raise --key-count, or lower --senders"));
+        }
         let unused = [
             (
                 self.key_space.is_some(),
@@ -435,18 +479,12 @@ impl Bench {
             None => hex::encode(quipu_crypto::random::bytes::<4>()?),
         };
         let space = KeySpace::new(format!("bench/{name}/"), keys, self.key_count, self.zipf_exponent)?;
-        let namespace = self.namespace()?;
-        let asset = (self.workload == Workload::Payments).then(|| {
-            let hot_percent = self.hot.unwrap_or(DEFAULT_HOT_PERCENT);
-            let owner = Owner::Member(Name::new(&sender(session, membership)?.name)?);
-            BenchAsset::new(&namespace, owner, space.clone(), hot_percent)
-        });
         Ok(BenchPlan {
             workload: self.workload,
-            asset: asset.transpose()?,
+            asset: None,
             space,
             operations: u64::from(self.operations),
-            namespace,
+            namespace: self.namespace()?,
             value_bytes: usize::try_from(self.value_bytes()).unwrap_or(usize::MAX),
             reads: self.reads.unwrap_or(DEFAULT_READ_PERCENT),
             seed: self.seed,
@@ -476,6 +514,7 @@ impl Bench {
             )
         };
         self.transactions
+            .or(self.prepare)
             .unwrap_or_else(|| self.rate.map_or_else(by_clients, by_rate))
             .min(MAX_OPERATIONS)
     }
@@ -501,7 +540,7 @@ fn preload(session: &Session, plan: &BenchPlan, timeout: Duration, output: Outpu
                 "opening {count} accounts and a hot one in the new asset {}",
                 asset.name
             ));
-            asset.create(client, &plan.signer, timeout).await
+            asset.create(client, plan, timeout).await
         } else {
             output.note(format_args!("preloading {count} keys"));
             accounts::preload(client, plan, timeout).await

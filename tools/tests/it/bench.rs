@@ -197,6 +197,7 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
         ("--namespace cash", "quipu namespace add cash --policy assets"),
         ("--namespace default", "does not have the assets policy"),
         ("--keys fresh", "--keys fresh"),
+        ("--senders 3 --key-count 2", "raise --key-count"),
         ("--key-space shared", "leave out --key-space"),
         ("--value-bytes 9", "leave out --value-bytes"),
         ("--reads 9", "leave out --reads"),
@@ -254,6 +255,29 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
 }
 
 #[test]
+fn each_sender_pays_from_its_own_accounts_with_random_ids() {
+    let network = Network::up(1);
+    let payments = "--workload payments --senders 3 --ids random --key-count 7 --keys uniform";
+    let report = network.bench(&words(&format!("{payments} --clients 8 --seconds 3600 --prepare 60")));
+    assert_eq!(
+        [count(&report, "committed"), count(&report["signing"], "ahead")],
+        [60, 60],
+        "{report}"
+    );
+    assert_eq!(report["ended_early"], true);
+    assert_eq!(report["payments"]["balances_match_payments"], true);
+
+    // The ledger applies an instruction only if the owner in its id has signed it and owns the paying account.
+    let scan = network.ok("scan --namespace bench-payments --limit 100");
+    let decode = |entry: &Value| quipu_ledger::asset::decode(text(&entry["key"]).as_bytes()).unwrap();
+    let mut ids: Vec<InstructionId> = scan["entries"].as_array().unwrap().iter().map(decode).collect();
+    ids.retain(|id| id.id.as_str().rsplit('/').next().unwrap().len() == 32);
+    assert_eq!(ids.len(), 60, "{scan}");
+    ids.dedup_by(|left, right| left.owner == right.owner);
+    assert_eq!(ids.len(), 3, "{ids:?}");
+}
+
+#[test]
 fn timed_runs_report_their_figures_and_share_a_key_space() {
     let network = Network::up(1);
     a_closed_loop_reports_its_rate_and_latency(&network);
@@ -293,7 +317,9 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
     for (options, code, expected) in [
         ("--senders 4097", 2, "1..=4096"),
         ("--operations 1025", 2, "1..=1024"),
-        ("--senders 2 --workload payments", 2, "leave out --senders"),
+        ("--senders 2 --workload mixed", 2, "leave out --senders"),
+        ("--ids random", 2, "add --workload payments"),
+        ("--prepare 9 --rate 9", 2, "cannot be used with"),
         ("--operations 2 --workload mixed", 2, "leave out --operations"),
         ("--keys random --workload mixed", 2, "cannot use --keys random"),
         (

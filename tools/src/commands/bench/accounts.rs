@@ -34,8 +34,10 @@ pub(super) async fn preload(client: &Client, plan: &BenchPlan, timeout: Duration
     let entry_bytes = plan.value_bytes.saturating_add(DIGITS).saturating_add(100);
     let batch_size = PRELOAD_BATCH_BYTES.checked_div(entry_bytes).unwrap_or(1).clamp(1, 256);
     let ranks = plan.space.ranks_in_key_order();
-    let batches = ranks.chunks(batch_size).map(|ranks| Ok(initial_puts(plan, ranks)));
-    apply_batches(client, &plan.signer, batches, timeout).await
+    let batches = ranks
+        .chunks(batch_size)
+        .map(|ranks| (&plan.signer, Ok(initial_puts(plan, ranks))));
+    apply_batches(client, batches, timeout).await
 }
 
 fn initial_puts(plan: &BenchPlan, ranks: &[u64]) -> Vec<Operation> {

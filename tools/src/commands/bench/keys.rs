@@ -79,8 +79,8 @@ impl KeySpace {
         }
     }
 
-    /// Each step of the mixing is a bijection, so different numbers have different keys.
-    fn random_key(&self, number: u64) -> Vec<u8> {
+    /// Returns the random key with this number. Each step of the mixing is a bijection, so no two numbers share a key.
+    pub(super) fn random_key(&self, number: u64) -> Vec<u8> {
         let mix = |bits: u128| (bits ^ (bits >> 64)).wrapping_mul(WIDE_SCATTER);
         let bits = mix(mix(mix(self.random_start.wrapping_add(u128::from(number)))));
         format!("{}{bits:032x}", self.prefix).into_bytes()

@@ -1,12 +1,13 @@
 //! The `payments` workload: its asset and accounts, the choice of each payment, and the check of the balances.
 //!
-//! Each run defines an asset of its own, so runs do not affect each other. The sender owns every account. An account is
-//! known by its rank: those below the key count are drawn from the key distribution, and the hot account and the issuer
-//! follow them.
+//! Each run defines an asset of its own, so runs do not affect each other. An account is known by its rank: those below
+//! the key count are drawn from the key distribution, and the hot account and the issuer follow them. The first sender
+//! owns those two, and the others are dealt out to all senders in turn. The payer's owner signs a payment.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use quipu_client::{Client, ReadOptions};
 use quipu_ledger::asset::{
     self, Account, Amount, AssetAction, AssetDefinition, Balance, Decimals, Instruction, InstructionId, Payment,
@@ -17,10 +18,11 @@ use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::{Name, Owner, Policy};
 use rand::RngExt;
 
+use super::MAX_OPERATIONS;
 use super::keys::{BenchRng, KeySpace};
-use super::{MAX_OPERATIONS, preload};
+use super::preload::apply_batches;
+use super::presign::BenchPlan;
 use crate::error::{CliError, ExitKind};
-use crate::rpc::signer::TransactionSigner;
 
 /// The default percentage of payments that involve the hot account.
 pub(super) const DEFAULT_HOT_PERCENT: u32 = 50;
@@ -32,8 +34,27 @@ const DECIMALS: u8 = 2;
 const MAX_UNITS: u64 = 10_000;
 /// What each account is issued. It could make every payment of the longest run, so it never lacks funds.
 const FUNDS: u64 = MAX_OPERATIONS * MAX_UNITS;
-/// The number of accounts that one transaction opens and funds.
-const ACCOUNTS_PER_BATCH: usize = 128;
+/// The number of accounts that one transaction opens or funds.
+const ACCOUNTS_PER_BATCH: usize = 256;
+
+/// How the ids of payments are chosen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(super) enum PaymentIds {
+    /// In ascending order, like invoice numbers.
+    #[default]
+    Ascending,
+    /// Scattered like UUIDs: 32 hex digits.
+    Random,
+}
+
+impl PaymentIds {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Ascending => "ascending",
+            Self::Random => "random",
+        }
+    }
+}
 
 /// A payment between the accounts of two ranks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +86,9 @@ pub(super) struct BenchAsset {
     pub(super) name: Name,
     definition: AssetDefinition,
     guards: [Operation; 2],
+    /// The senders, in order. There is at least one, and each has an account.
+    owners: Vec<Owner>,
+    pub(super) ids: PaymentIds,
     /// The labels of the accounts, and the ids of the payments.
     space: KeySpace,
     /// The percentage of payments that involve the hot account.
@@ -75,12 +99,14 @@ impl BenchAsset {
     /// Describes an asset that is named after the prefix of `space`. Nothing is sent.
     pub(super) fn new(
         namespace: &Namespace,
-        owner: Owner,
+        owners: Vec<Owner>,
         space: KeySpace,
         hot_percent: u32,
+        ids: PaymentIds,
     ) -> Result<Self, CliError> {
         let name = Name::new(space.prefix().trim_end_matches('/'))?;
         let label = Some(to_name(space.key(space.count.saturating_add(1)))?);
+        let owner = owners.first().expect("a run has a sender").clone();
         let definition = AssetDefinition {
             issuer: Account { owner, label },
             decimals: Decimals::try_from(DECIMALS)?,
@@ -93,6 +119,8 @@ impl BenchAsset {
             guards: asset::guards(namespace, &name, &definition).ok_or_else(too_long)?,
             name,
             definition,
+            owners,
+            ids,
             space,
             hot_percent,
         })
@@ -106,16 +134,36 @@ impl BenchAsset {
         self.account(self.hot_rank())
     }
 
+    /// The number of the sender that owns an account, from zero.
+    fn sender_of(&self, rank: u64) -> u64 {
+        let senders = u64::try_from(self.owners.len()).unwrap_or(u64::MAX);
+        rank.checked_rem(senders)
+            .filter(|_| rank < self.hot_rank())
+            .unwrap_or(0)
+    }
+
+    /// The number of the sender that must sign a payment.
+    pub(super) fn payer(&self, payment: RankedPayment) -> u64 {
+        self.sender_of(payment.from)
+    }
+
+    fn owner(&self, rank: u64) -> &Owner {
+        let owner = usize::try_from(self.sender_of(rank))
+            .ok()
+            .and_then(|sender| self.owners.get(sender));
+        owner.expect("a sender's number is below the number of owners")
+    }
+
     fn account(&self, rank: u64) -> Result<Account, CliError> {
         Ok(Account {
-            owner: self.definition.issuer.owner.clone(),
+            owner: self.owner(rank).clone(),
             label: Some(to_name(self.space.key(rank))?),
         })
     }
 
-    fn instruction(&self, id: Vec<u8>, action: AssetAction) -> Result<Operation, CliError> {
+    fn instruction(&self, owner: &Owner, id: Vec<u8>, action: AssetAction) -> Result<Operation, CliError> {
         let id = InstructionId {
-            owner: self.definition.issuer.owner.clone(),
+            owner: owner.clone(),
             id: to_name(id)?,
         };
         let asset = self.name.clone();
@@ -128,32 +176,46 @@ impl BenchAsset {
         instructions
     }
 
-    /// Defines the asset, and then opens and funds every account.
-    pub(super) async fn create(
-        &self,
-        client: &Client,
-        signer: &TransactionSigner,
-        timeout: Duration,
-    ) -> Result<(), CliError> {
-        let id = format!("{}define", self.space.prefix()).into_bytes();
-        let define = self.instruction(id, AssetAction::Define(self.definition.clone()))?;
-        preload::apply_batches(client, signer, [Ok(self.guarded(vec![define]))], timeout).await?;
+    /// Defines the asset, has each sender open its accounts, and funds them.
+    pub(super) async fn create(&self, client: &Client, plan: &BenchPlan, timeout: Duration) -> Result<(), CliError> {
+        let (issuer, id) = (&self.definition.issuer.owner, format!("{}define", self.space.prefix()));
+        let define = self.instruction(issuer, id.into_bytes(), AssetAction::Define(self.definition.clone()))?;
+        apply_batches(client, [(&plan.signer, Ok(self.guarded(vec![define])))], timeout).await?;
         let mut ranks = self.space.ranks_in_key_order();
         ranks.push(self.hot_rank());
-        let batches = ranks.chunks(ACCOUNTS_PER_BATCH).map(|ranks| self.open_and_fund(ranks));
-        preload::apply_batches(client, signer, batches, timeout).await
+        ranks.sort_by_key(|rank| self.sender_of(*rank));
+        let by_sender = ranks.chunk_by(|left, right| self.sender_of(*left) == self.sender_of(*right));
+        let openings = by_sender
+            .zip(0..)
+            .flat_map(|(ranks, sender)| std::iter::repeat(plan.signer_of(sender)).zip(self.batches(ranks, Self::open)));
+        apply_batches(client, openings, timeout).await?;
+        let issues = std::iter::repeat(&plan.signer).zip(self.batches(&ranks, Self::fund));
+        apply_batches(client, issues, timeout).await
     }
 
-    fn open_and_fund(&self, ranks: &[u64]) -> Result<Vec<Operation>, CliError> {
-        let mut instructions = Vec::new();
-        for rank in ranks {
-            let id = |suffix: &[u8]| [&self.space.key(*rank), suffix].concat();
-            let account = self.account(*rank)?;
-            let issue = transfer(self.definition.issuer.clone(), account.clone(), FUNDS)?;
-            instructions.push(self.instruction(id(b"/open"), AssetAction::Open(account))?);
-            instructions.push(self.instruction(id(b"/issue"), issue)?);
-        }
-        Ok(self.guarded(instructions))
+    /// The operations of transactions that together have one instruction for each rank.
+    fn batches(
+        &self,
+        ranks: &[u64],
+        instruction: fn(&Self, u64) -> Result<Operation, CliError>,
+    ) -> impl Iterator<Item = Result<Vec<Operation>, CliError>> {
+        ranks.chunks(ACCOUNTS_PER_BATCH).map(move |ranks| {
+            let instructions = ranks.iter().map(|rank| instruction(self, *rank));
+            Ok(self.guarded(instructions.collect::<Result<_, _>>()?))
+        })
+    }
+
+    fn open(&self, rank: u64) -> Result<Operation, CliError> {
+        let id = [self.space.key(rank).as_slice(), b"/open"].concat();
+        self.instruction(self.owner(rank), id, AssetAction::Open(self.account(rank)?))
+    }
+
+    fn fund(&self, rank: u64) -> Result<Operation, CliError> {
+        let (issuer, id) = (
+            &self.definition.issuer,
+            [self.space.key(rank).as_slice(), b"/issue"].concat(),
+        );
+        self.instruction(&issuer.owner, id, transfer(issuer.clone(), self.account(rank)?, FUNDS)?)
     }
 
     /// Draws a payment. If it involves the hot account, that is the payer or the payee with equal probability.
@@ -173,7 +235,11 @@ impl BenchAsset {
     /// in the run, and gives the instruction's id.
     pub(super) fn operations(&self, number: u64, payment: RankedPayment) -> Result<Vec<Operation>, CliError> {
         let action = transfer(self.account(payment.from)?, self.account(payment.to)?, payment.units)?;
-        Ok(self.guarded(vec![self.instruction(self.space.fresh_key(number), action)?]))
+        let id = match self.ids {
+            PaymentIds::Ascending => self.space.fresh_key(number),
+            PaymentIds::Random => self.space.random_key(number),
+        };
+        Ok(self.guarded(vec![self.instruction(self.owner(payment.from), id, action)?]))
     }
 
     /// Reads all balances at one height, and checks that they sum to zero. If `paid` is given, also checks that each
@@ -184,17 +250,29 @@ impl BenchAsset {
         paid: Option<&NetAmounts>,
         timeout: Duration,
     ) -> Result<(), CliError> {
-        // The labels of these two ranks differ in their first digit, so their keys share only what all keys share.
-        let (first, second) = (self.record_key(0)?, self.record_key(1)?);
-        let shared = first.iter().zip(&second).take_while(|(left, right)| left == right);
-        let prefix: Vec<u8> = shared.map(|(byte, _)| *byte).collect();
-        let options = ReadOptions::default();
-        let mut balances = HashMap::new();
-        for entry in client.scan(&self.balances, &prefix, &options, timeout).await?.items {
-            let balance = asset::decode(&entry.value).map_err(|_| quipu_client::ReadError::Mismatch)?;
-            balances.insert(entry.key, balance);
+        let (mut options, mut balances) = (ReadOptions::default(), HashMap::new());
+        for owner in &self.owners {
+            let listing = client
+                .scan(&self.balances, &self.record_prefix(owner)?, &options, timeout)
+                .await?;
+            options.at = Some(listing.height);
+            for entry in listing.items {
+                let balance = asset::decode(&entry.value).map_err(|_| quipu_client::ReadError::Mismatch)?;
+                balances.insert(entry.key, balance);
+            }
         }
         self.compare(&balances, paid)
+    }
+
+    /// What the keys of all of an owner's accounts in this run start with.
+    fn record_prefix(&self, owner: &Owner) -> Result<Vec<u8>, CliError> {
+        // The labels of these two ranks differ in their first digit, so their keys share only what all keys share.
+        let [first, second] = [self.account(0)?, self.account(1)?].map(|Account { label, .. }| {
+            let owner = owner.clone();
+            codec::encode(&RecordKey::Account(Account { owner, label }, self.name.clone()))
+        });
+        let shared = first.into_iter().zip(second).take_while(|(left, right)| left == right);
+        Ok(shared.map(|(byte, _)| byte).collect())
     }
 
     fn record_key(&self, rank: u64) -> Result<Vec<u8>, CliError> {
@@ -254,7 +332,8 @@ mod tests {
     fn asset(accounts: u32, hot_percent: u32) -> BenchAsset {
         let space = KeySpace::new("bench/run/".to_owned(), KeyDistribution::Zipf, accounts, 0.99).unwrap();
         let owner = Owner::Member(Name::new("client").unwrap());
-        BenchAsset::new(&Namespace::new("cash").unwrap(), owner, space, hot_percent).unwrap()
+        let namespace = Namespace::new("cash").unwrap();
+        BenchAsset::new(&namespace, vec![owner], space, hot_percent, PaymentIds::Ascending).unwrap()
     }
 
     #[test]

@@ -15,15 +15,14 @@ use crate::rpc::submit::{FinalStatus, submit_until_final};
 /// The number of preloading transactions in flight.
 const CONCURRENCY: usize = 16;
 
-/// Sends each batch as one transaction, in any order, and fails unless all of them are applied.
+/// Sends each batch as one transaction of its signer, in any order, and fails unless all of them are applied.
 pub(super) async fn apply_batches(
     client: &Client,
-    signer: &TransactionSigner,
-    batches: impl IntoIterator<Item = Result<Vec<Operation>, CliError>>,
+    batches: impl IntoIterator<Item = (&TransactionSigner, Result<Vec<Operation>, CliError>)>,
     timeout: Duration,
 ) -> Result<(), CliError> {
     let mut tasks = JoinSet::new();
-    for operations in batches {
+    for (signer, operations) in batches {
         if tasks.len() >= CONCURRENCY {
             join_next(&mut tasks).await?;
         }

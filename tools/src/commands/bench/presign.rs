@@ -74,7 +74,7 @@ pub(super) struct BenchPlan {
     pub(super) seed: u64,
     /// The signer of the session's member.
     pub(super) signer: TransactionSigner,
-    /// The signers that take turns to sign puts. If there are none, `signer` signs all.
+    /// The signers that take turns to sign puts, or that own the accounts. If there are none, `signer` signs all.
     pub(super) senders: Vec<TransactionSigner>,
     pub(super) count: u64,
     /// The memory limit for transactions that are signed but not yet sent, in bytes.
@@ -82,7 +82,7 @@ pub(super) struct BenchPlan {
 }
 
 impl BenchPlan {
-    /// The signer of the put step with this number.
+    /// The signer of the put step with this number, which is also the signer of the sender with this number.
     pub(super) fn signer_of(&self, number: u64) -> &TransactionSigner {
         let turn = usize::try_from(number).ok();
         let turn = turn.and_then(|turn| turn.checked_rem(self.senders.len()));
@@ -170,7 +170,8 @@ impl BenchPlan {
         match unsigned {
             UnsignedStep::Ready(step) => Ok(step),
             UnsignedStep::Payment { asset, number, payment } => {
-                let signed = self.signer.sign(asset.operations(number, payment)?, Vec::new())?;
+                let signer = self.signer_of(asset.payer(payment));
+                let signed = signer.sign(asset.operations(number, payment)?, Vec::new())?;
                 Ok(BenchStep::Payment(Box::new(signed), payment))
             }
             UnsignedStep::Puts { number, puts } => {

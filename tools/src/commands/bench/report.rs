@@ -126,6 +126,7 @@ pub(super) fn payments_report(
         "asset": asset.name.as_str(),
         "hot_account": asset.hot_account()?.to_text(membership),
         "hot_percent": asset.hot_percent,
+        "ids": asset.ids.name(),
         "added_namespace": changes.added_namespace,
         "upgraded_chain": changes.upgraded_chain,
         "balances_sum_to_zero": true,
@@ -148,6 +149,7 @@ pub(super) fn describe_workload(report: &Value, field: impl Fn(&str) -> String) 
     for (pointer, unit) in [("/senders", "senders"), ("/operations", "puts a transaction")] {
         line.extend(is_several(report, pointer).then(|| format!(", {} {unit}", field(pointer))));
     }
+    line.extend((field("/payments/ids") == "random").then_some(", random ids"));
     line
 }
 

@@ -32,10 +32,11 @@ pub(super) struct Senders<'a> {
 }
 
 impl Senders<'_> {
-    /// Returns the keys of `count` distinct members, after adding those that a development network lacks.
-    pub(super) fn ensure(&self, count: u32, output: Output) -> Result<Vec<SecretKey>, CliError> {
+    /// Returns the keys and names of `count` distinct members, after adding those that a development network lacks.
+    pub(super) fn ensure(&self, count: u32, output: Output) -> Result<(Vec<SecretKey>, Vec<String>), CliError> {
         let first = sender(self.session, self.membership)?;
         let (mut keys, mut new_members) = (vec![self.session.key.clone()], Vec::new());
+        let mut names = vec![first.name.clone()];
         for number in 2..=count {
             let file = self.folder().join(format!("{number}.key"));
             let key = self.load_or_create_key(&file)?;
@@ -44,8 +45,15 @@ impl Senders<'_> {
                 return Err(CliError::usage(text).hint("give each sender a key of its own, and use another for --key"));
             }
             match self.membership.member(&key.public()) {
-                Some(member) => self.require_writer(member, &file)?,
-                None => new_members.push((self.new_member(first, &key, &file)?, file)),
+                Some(member) => {
+                    self.require_writer(member, &file)?;
+                    names.push(member.name.clone());
+                }
+                None => {
+                    let member = self.new_member(first, &key, &file)?;
+                    names.push(member.name.clone());
+                    new_members.push((member, file));
+                }
             }
             if self.membership.members.len().saturating_add(new_members.len()) > MAX_MEMBERS {
                 let text = format!("--senders {count}: a network has at most {MAX_MEMBERS} members");
@@ -56,7 +64,7 @@ impl Senders<'_> {
         if !new_members.is_empty() {
             self.add(&new_members, output)?;
         }
-        Ok(keys)
+        Ok((keys, names))
     }
 
     fn folder(&self) -> PathBuf {
