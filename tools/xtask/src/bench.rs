@@ -10,6 +10,7 @@ mod host;
 mod http;
 mod interleaved;
 mod network;
+mod nodes;
 mod payments;
 pub(crate) mod ratios;
 pub(crate) mod read_load;

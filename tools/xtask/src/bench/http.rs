@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
+use super::report::field;
+
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The `host:port` of the API of a node in the output of `quipu network`.
@@ -50,4 +52,11 @@ pub(super) fn read_head(stream: &mut BufReader<TcpStream>) -> anyhow::Result<usi
         }
     }
     Ok(length)
+}
+
+/// The last block that the node at `address` has executed.
+pub(super) fn executed_height(address: &str) -> anyhow::Result<u64> {
+    let status: Value = serde_json::from_slice(&get(&mut connect(address)?, "/v1/status")?)?;
+    let height = field(&status, "/executed").parse();
+    height.with_context(|| format!("the status of {address} has no executed height"))
 }

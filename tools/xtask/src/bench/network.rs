@@ -2,11 +2,20 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use serde_json::Value;
 
 use crate::command;
+
+/// How long a node may take to start, to become idle or to stop. With a large state, each can take minutes.
+pub(super) const PATIENCE: Duration = Duration::from_secs(600);
+
+/// [`PATIENCE`] as an option of `quipu`.
+pub(super) fn patient_timeout() -> String {
+    format!("--timeout={}s", PATIENCE.as_secs())
+}
 
 /// A network's folder, and the program that runs it. Create it under a `CleanupGuard`, which stops it after a failure.
 pub(super) struct Network {
@@ -33,8 +42,8 @@ impl Network {
 
     /// Creates and starts the network, and returns the output of `quipu network up`.
     pub(super) fn start(&self, nodes: &str) -> anyhow::Result<Value> {
-        let dir = self.dir.to_string_lossy();
-        let mut arguments = vec!["network", "up", "--nodes", nodes, "--detach", "--dir", &dir];
+        let (dir, timeout) = (self.dir.to_string_lossy(), patient_timeout());
+        let mut arguments = vec!["network", "up", "--nodes", nodes, "--detach", "--dir", &dir, &timeout];
         arguments.extend(self.engine.iter().flat_map(|engine| ["--engine", engine]));
         self.run(&arguments)
     }

@@ -3,19 +3,19 @@
 //! A round gives each system one turn with each workload. Only one system runs at a time, and every other round has the
 //! reverse order. Ratios are taken within a round, so that drift in the machine's speed affects all systems alike.
 
+mod runner;
 mod summary;
 
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
+use runner::TurnRunner;
 use serde_json::{Value, json};
 use summary::Turn;
 
 use super::etcd::Etcd;
-use super::network::Network;
-use super::report::field;
-use super::{HEADLINE, Programs, host, restart};
+use super::{HEADLINE, Programs, host};
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
 use crate::setup::{self, Purpose};
@@ -24,9 +24,13 @@ use crate::setup::{self, Purpose};
 const BATCH_PUTS: u64 = 100;
 /// The other arguments of such transactions. They are cheap to sign, so all builds get them signed during the run.
 const BATCHED: &str = "--senders 200 --keys random --value-bytes 200 --clients 128 --memory 128";
-/// Enough for `quipu bench` to sign all single puts of a turn in advance. Otherwise it would sign more during the turn
-/// of a faster build.
-const PRESIGN_MIB_PER_SECOND: u32 = 40;
+/// The arguments of the payments workload.
+const PAYMENTS: &str = "--workload payments --senders 200 --ids random --clients 1024";
+/// Lets `quipu bench` sign all transactions of a turn in advance. Otherwise it would sign more during the turn of a
+/// faster build.
+const PRESIGN_ALL: &str = "--memory 65536";
+/// A turn has transactions for this many times the highest rate of its earlier rounds. Signing more would waste time.
+const SUPPLY_MARGIN: f64 = 1.5;
 /// All runs share a prefix, so that new keys fall among those of a filled state. It is as long as a default name.
 const KEY_SPACE: &str = "00000000";
 
@@ -45,17 +49,18 @@ pub(crate) struct RatiosOptions {
         long,
         value_name = "NAMES",
         value_delimiter = ',',
-        default_value = "headline,batched,lone"
+        default_value = "headline,batched,payments,lone"
     )]
     workloads: Vec<Workload>,
-    /// Also run the headline workload on a state of this many keys, from 100 to a billion, and on an empty one. Each
-    /// build fills its network once, and its turns add to that state.
+    /// Also run the headline workload on a state of this many keys, from 100 to a billion, and on an empty one. This
+    /// build fills one network, and its turns add to that state. The build of --against writes only the first tenth.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(BATCH_PUTS..=1_000_000_000))]
     filled: Option<u64>,
     /// Number of rounds, up to 100.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Mean duration of the load in a turn, up to 120. The rounds range from two thirds to four thirds of it.
+    /// Mean duration of the load in a turn, up to 120. The rounds range from two thirds to four thirds of it, and
+    /// a lone turn takes a third as long as the others.
     #[arg(long, value_name = "N", default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=120))]
     seconds: u32,
     /// Also write the full report of each turn to this file, as JSON.
@@ -63,9 +68,15 @@ pub(crate) struct RatiosOptions {
     save: Option<PathBuf>,
 }
 
-/// What a turn sends. All workloads write new random keys with 200-byte values.
+/// What a turn sends. All puts write new random keys with 200-byte values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Workload {
+    /// The first tenth of the keys of `--filled`, batched. Both builds write it, to compare them on equal states.
+    #[value(skip)]
+    FillStart,
+    /// The other keys of `--filled`.
+    #[value(skip)]
+    FillRest,
     /// The headline workload on the state of `--filled`.
     #[value(skip)]
     Filled,
@@ -73,32 +84,69 @@ enum Workload {
     Headline,
     /// 100 puts in each transaction, from 200 senders and 128 clients.
     Batched,
+    /// Payments with random ids, from 200 payers and 1,024 clients.
+    Payments,
     /// One client, which waits for each put.
     Lone,
 }
 
 impl Workload {
-    /// In the order of a round, in which the two that are compared are adjacent.
-    const ALL: [Self; 4] = [Self::Filled, Self::Headline, Self::Batched, Self::Lone];
+    /// The fills, and then the order of a round, in which the two that are compared are adjacent.
+    const ALL: [Self; 7] = [
+        Self::FillStart,
+        Self::FillRest,
+        Self::Filled,
+        Self::Headline,
+        Self::Batched,
+        Self::Payments,
+        Self::Lone,
+    ];
 
     const fn name(self) -> &'static str {
         match self {
+            Self::FillStart => "fill-start",
+            Self::FillRest => "fill-rest",
             Self::Filled => "filled",
             Self::Headline => "headline",
             Self::Batched => "batched",
+            Self::Payments => "payments",
             Self::Lone => "lone",
         }
     }
 
-    /// The arguments to `quipu bench`.
-    fn arguments(self, seconds: u32) -> String {
-        let memory = seconds.saturating_mul(PRESIGN_MIB_PER_SECOND);
-        let load = match self {
-            Self::Filled | Self::Headline => format!("{HEADLINE} --memory {memory}"),
-            Self::Batched => format!("{BATCHED} --operations {BATCH_PUTS}"),
-            Self::Lone => format!("--keys random --value-bytes 200 --clients 1 --memory {memory}"),
+    /// The arguments to `quipu bench`, except for the length of the run.
+    fn arguments(self) -> String {
+        let puts = match self {
+            Self::Payments => return format!("{PAYMENTS} {PRESIGN_ALL}"),
+            Self::Filled | Self::Headline => format!("{HEADLINE} {PRESIGN_ALL}"),
+            Self::FillStart | Self::FillRest | Self::Batched => format!("{BATCHED} --operations {BATCH_PUTS}"),
+            Self::Lone => format!("--keys random --value-bytes 200 --clients 1 {PRESIGN_ALL}"),
         };
-        format!("{load} --key-space {KEY_SPACE} --seconds {seconds}")
+        format!("{puts} --key-space {KEY_SPACE}")
+    }
+
+    /// The duration of a turn in a round of `seconds`. A lone client's latency needs no state to build up.
+    const fn seconds(self, seconds: u32) -> u32 {
+        match self {
+            Self::Lone => seconds.div_ceil(3),
+            _ => seconds,
+        }
+    }
+
+    /// The transactions per second that the system's next turn is unlikely to exceed.
+    fn max_rate(self, system: System, earlier: &[Turn]) -> f64 {
+        let first_guess = match self {
+            // Most of these are signed during the turn, so a surplus costs nothing.
+            Self::Batched => return 40_000.0,
+            Self::Lone => 4_000.0,
+            Self::Payments => 20_000.0,
+            _ => 30_000.0,
+        };
+        let earlier = earlier
+            .iter()
+            .filter(|turn| (turn.workload, turn.system) == (self, system));
+        let rates = earlier.filter_map(|turn| turn.report.get("rate")?.as_f64());
+        rates.reduce(f64::max).map_or(first_guess, |rate| rate * SUPPLY_MARGIN)
     }
 
     /// The number of clients for etcd, or `None` if etcd does not run this workload.
@@ -106,7 +154,7 @@ impl Workload {
         match self {
             Self::Headline => Some(1024),
             Self::Lone => Some(1),
-            Self::Filled | Self::Batched => None,
+            _ => None,
         }
     }
 }
@@ -141,6 +189,23 @@ impl RatiosOptions {
         (seconds.unwrap_or(0) / 3).max(1)
     }
 
+    /// The turns before the first round, each with its number of keys.
+    fn fills(&self) -> Vec<(Workload, System, u64)> {
+        let keys = self.filled.unwrap_or(0);
+        let tenth = (keys / 10).next_multiple_of(BATCH_PUTS);
+        let mut fills = vec![
+            (
+                Workload::FillStart,
+                System::Other,
+                self.against.as_ref().map_or(0, |_| tenth),
+            ),
+            (Workload::FillStart, System::Ours, tenth),
+            (Workload::FillRest, System::Ours, keys.saturating_sub(tenth)),
+        ];
+        fills.retain(|(.., keys)| *keys > 0);
+        fills
+    }
+
     /// The turns of a round, in order.
     fn schedule(&self, round: u32) -> Vec<(Workload, System)> {
         let has_workload = |workload| match workload {
@@ -148,7 +213,7 @@ impl RatiosOptions {
             _ => self.workloads.contains(&workload),
         };
         let has_system = |workload: Workload, system| match system {
-            System::Other => self.against.is_some(),
+            System::Other => self.against.is_some() && workload != Workload::Filled,
             System::Ours => true,
             System::Etcd => self.etcd && workload.etcd_clients().is_some(),
         };
@@ -177,21 +242,39 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         },
         against: Some(programs.to_owned()),
         etcd: true,
-        workloads: Workload::ALL.to_vec(),
+        workloads: Workload::value_variants().to_vec(),
         filled: Some(1_000),
         rounds: 1,
         seconds: 1,
         save: None,
     };
-    let summary = measure(root, &options)?;
-    for expected in ["ours / other", "ours / etcd", "ours / empty", "restart, ms"] {
+    let turns = measure(root, &options)?;
+    let summary = summary::text(&turns);
+    for expected in [
+        "ours / other",
+        "ours / etcd",
+        "ours / empty",
+        "restart, ms",
+        "payments a second",
+        "fill-start: bytes",
+        "fill-rest: peak",
+    ] {
         ensure!(summary.contains(expected), "the summary lacks '{expected}'");
+    }
+    // So small a fill ends before the first flush, which writes each 200-byte value twice. A tmpfs counts no bytes.
+    for turn in turns.iter().filter(|turn| turn.workload == Workload::FillRest) {
+        let [during, in_all] = ["/processes/0/written_per_put", "/until_stopped/written_per_operation"]
+            .map(|pointer| turn.report.pointer(pointer).and_then(Value::as_f64).unwrap_or_default());
+        ensure!(
+            during == 0.0 || in_all > during + 400.0,
+            "{in_all} bytes for a put leave out the last flush"
+        );
     }
     Ok(Outcome::Passed)
 }
 
-/// Runs and prints all rounds, and returns the summary.
-fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<String> {
+/// Runs and prints all rounds, and returns their turns.
+fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<Vec<Turn>> {
     let other = options.against.as_deref().map(other_quipu).transpose()?;
     if let (Some(other), None) = (&other, &options.programs.programs) {
         let output = setup::target_directory(root)?.join("release").canonicalize();
@@ -211,37 +294,44 @@ fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<String> {
     let etcd = options.etcd.then(|| Etcd::prepare(root)).transpose()?;
     let mut turns = Vec::new();
     save(&turns)?;
-    CleanupGuard::scope("ratios", &ours, |folder| {
+    let finished = CleanupGuard::scope("ratios", &ours, |folder| {
         let runner = TurnRunner {
-            options,
             ours: &ours,
             other: other.as_deref(),
             etcd: etcd.as_ref(),
             filled_folder: folder,
         };
-        runner.fill()?;
+        let record = |turns: &mut Vec<Turn>, round, workload: Workload, system: System, report: anyhow::Result<_>| {
+            let report = report.with_context(|| format!("the {} turn of {}", workload.name(), system.name()))?;
+            let turn = Turn {
+                round,
+                workload,
+                system,
+                report,
+            };
+            println!("{}", turn.line());
+            turns.push(turn);
+            save(turns)
+        };
+        for (workload, system, keys) in options.fills() {
+            println!("\n== writing {keys} keys to the network of {}", system.name());
+            record(&mut turns, 0, workload, system, runner.fill(workload, system, keys))?;
+        }
         for round in 1..=options.rounds {
             let seconds = options.seconds_in(round);
             println!("\n== round {round} of {}, turns of {seconds} s", options.rounds);
             for (workload, system) in options.schedule(round) {
-                let report = runner.run(workload, system, seconds);
-                let report = report.with_context(|| format!("the {} turn of {}", workload.name(), system.name()))?;
-                let turn = Turn {
-                    round,
-                    workload,
-                    system,
-                    report,
-                };
-                println!("{}", turn.line());
-                turns.push(turn);
-                save(&turns)?;
+                let max_rate = workload.max_rate(system, &turns);
+                let report = runner.run(workload, system, workload.seconds(seconds), max_rate);
+                record(&mut turns, round, workload, system, report)?;
             }
         }
         Ok(())
-    })?;
+    });
+    // The turns before a failure may have taken half an hour, so their summary is printed too.
     let summary = summary::text(&turns);
     println!("\n== figures, and ratios within a round: median (lowest to highest)\n{summary}");
-    Ok(summary)
+    finished.map(|()| turns)
 }
 
 /// The `quipu` in the folder of `--against`, which starts the `quipu-node` next to it.
@@ -258,68 +348,6 @@ fn other_quipu(folder: &Path) -> anyhow::Result<PathBuf> {
         "QUIPU_NODE_BIN would make both builds start the same nodes; unset it"
     );
     Ok(folder.canonicalize()?.join("quipu"))
-}
-
-/// Starts a system, measures it, and stops it.
-struct TurnRunner<'a> {
-    options: &'a RatiosOptions,
-    ours: &'a Path,
-    other: Option<&'a Path>,
-    etcd: Option<&'a Etcd>,
-    /// Holds the filled network of each build, which is stopped between its turns.
-    filled_folder: &'a Path,
-}
-
-impl TurnRunner<'_> {
-    /// Creates the filled networks, if there are to be any.
-    fn fill(&self) -> anyhow::Result<()> {
-        let Some(keys) = self.options.filled else { return Ok(()) };
-        let transactions = keys.div_ceil(BATCH_PUTS).to_string();
-        let load = format!("{BATCHED} --operations {BATCH_PUTS} --key-space {KEY_SPACE} --transactions {transactions}");
-        for system in self.other.map(|_| System::Other).into_iter().chain([System::Ours]) {
-            println!("\n== filling the network of {} with {keys} keys", system.name());
-            let report = self.run_quipu(system, self.filled_folder, &load, false)?;
-            let [committed, seconds] = ["/committed", "/seconds"].map(|pointer| field(&report, pointer));
-            ensure!(
-                committed == transactions,
-                "only {committed} of {transactions} transactions were committed; rejected: {}",
-                field(&report, "/rejected_by_reason")
-            );
-            println!("{seconds} s: {}", summary::figures(&report));
-        }
-        Ok(())
-    }
-
-    fn run(&self, workload: Workload, system: System, seconds: u32) -> anyhow::Result<Value> {
-        let load = workload.arguments(seconds);
-        if workload == Workload::Filled {
-            return self.run_quipu(system, self.filled_folder, &load, true);
-        }
-        CleanupGuard::scope("turn", self.ours, |folder| {
-            match (system, self.etcd, workload.etcd_clients()) {
-                (System::Etcd, Some(etcd), Some(clients)) => etcd.measure(folder, clients, seconds),
-                _ => self.run_quipu(system, folder, &load, workload == Workload::Headline),
-            }
-        })
-    }
-
-    /// Starts the system's network in `folder`, creating it if necessary, and returns the report of `load`. If
-    /// `restart` is set, the report gains the field `restart_ms`.
-    fn run_quipu(&self, system: System, folder: &Path, load: &str, restart: bool) -> anyhow::Result<Value> {
-        let quipu = self.other.filter(|_| system == System::Other).unwrap_or(self.ours);
-        let network = Network::new(quipu, folder.join(system.name()));
-        network.start("3")?;
-        let mut report = Network::new(self.ours, network.dir.clone()).bench(load)?;
-        ensure!(
-            field(&report, "/ended_early") != "true",
-            "the turn used up its transactions before its end; run this benchmark on fewer cores, with `taskset`"
-        );
-        if restart && let Some(fields) = report.as_object_mut() {
-            let milliseconds = restart::measure(&network)?.as_secs_f64() * 1000.0;
-            fields.insert("restart_ms".to_owned(), json!(milliseconds));
-        }
-        network.stop().map(|()| report)
-    }
 }
 
 #[cfg(test)]
@@ -359,6 +387,23 @@ mod tests {
     }
 
     #[test]
+    fn the_other_build_writes_only_a_tenth_of_the_filled_state() {
+        let line = "ratios --against a --filled 10000 --workloads headline";
+        let fills = |line| {
+            Vec::from_iter(
+                options(line)
+                    .fills()
+                    .into_iter()
+                    .map(|(_, system, keys)| (system.name(), keys)),
+            )
+        };
+        assert_eq!(fills(line), [("other", 1_000), ("ours", 1_000), ("ours", 9_000)]);
+        assert_eq!(fills("ratios --filled 100"), [("ours", 100)]);
+        assert_eq!(fills("ratios --against a"), []);
+        assert_eq!(schedule(line, 1), "filled ours, headline other, headline ours");
+    }
+
+    #[test]
     fn rounds_differ_in_length_around_the_given_mean() {
         let lengths = |line| {
             let options = options(line);
@@ -373,7 +418,7 @@ mod tests {
     fn etcd_has_as_many_clients_as_quipu() {
         for workload in [Workload::Headline, Workload::Lone] {
             let clients = format!("--clients {} ", workload.etcd_clients().unwrap());
-            assert!(workload.arguments(1).contains(&clients), "{workload:?}");
+            assert!(workload.arguments().contains(&clients), "{workload:?}");
         }
     }
 }

@@ -11,10 +11,6 @@ pub(super) enum Metric {
     At(&'static str),
     /// The sum of this field over all processes, which does not depend on which node was the leader.
     ProcessSum(&'static str),
-    /// The highest value of this field among the nodes.
-    NodeMax(&'static str),
-    /// The mean of this field over the nodes.
-    NodeMean(&'static str),
 }
 
 impl Metric {
@@ -25,19 +21,8 @@ impl Metric {
                 let processes = report.get("processes")?.as_array()?;
                 processes.iter().map(|process| process.get(*name)?.as_f64()).sum()
             }
-            Self::NodeMax(name) => of_nodes(report, name)?.into_iter().reduce(f64::max),
-            Self::NodeMean(name) => {
-                let values = of_nodes(report, name)?;
-                (!values.is_empty()).then(|| values.iter().sum::<f64>() / values.len() as f64)
-            }
         }
     }
-}
-
-/// The field `name` of each node. The last process of a report is the client.
-fn of_nodes(report: &Value, name: &str) -> Option<Vec<f64>> {
-    let (_client, nodes) = report.get("processes")?.as_array()?.split_last()?;
-    nodes.iter().map(|node| node.get(name)?.as_f64()).collect()
 }
 
 /// Reads a saved report, or a saved set of reports.

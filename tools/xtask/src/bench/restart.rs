@@ -8,13 +8,11 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde_json::Value;
 
-use super::http;
-use super::network::Network;
+use super::http::{self, executed_height};
+use super::network::{Network, patient_timeout};
 use super::report::field;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The `--timeout` of the restart.
-const START_TIMEOUT: &str = "10min";
 
 /// Kills a follower and starts it again. Returns the time from the signal until it has executed its former height.
 ///
@@ -39,7 +37,7 @@ pub(super) fn measure(network: &Network) -> anyhow::Result<Duration> {
     poll(&mut [PollFd::new(&process, PollFlags::IN)], None)?;
     thread::scope(|scope| {
         // The command waits for more than the former height, and polls less often.
-        let starting = scope.spawn(|| network.run(&["network", "start", &name, "--timeout", START_TIMEOUT]));
+        let starting = scope.spawn(|| network.run(&["network", "start", &name, &patient_timeout()]));
         let has_recovered = || executed_height(&address).is_ok_and(|height| height >= former_height);
         while !starting.is_finished() && !has_recovered() {
             thread::sleep(POLL_INTERVAL);
@@ -52,10 +50,4 @@ pub(super) fn measure(network: &Network) -> anyhow::Result<Duration> {
         );
         Ok(elapsed)
     })
-}
-
-fn executed_height(address: &str) -> anyhow::Result<u64> {
-    let status: Value = serde_json::from_slice(&http::get(&mut http::connect(address)?, "/v1/status")?)?;
-    let height = field(&status, "/executed").parse();
-    height.with_context(|| format!("the status of {address} has no executed height"))
 }

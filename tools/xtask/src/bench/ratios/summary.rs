@@ -5,16 +5,24 @@ use serde_json::{Value, json};
 use super::{System, Workload};
 use crate::bench::report::{Metric, field, median_and_range};
 
-/// The name, the location and the decimal places of each figure. A report may lack some of them.
-const FIGURES: [(&str, Metric, usize); 7] = [
-    ("puts a second", Metric::At("/puts_per_s"), 0),
-    ("p50, us", Metric::At("/latency_us/p50"), 0),
-    ("p99, us", Metric::At("/latency_us/p99"), 0),
-    ("cpu us a put, all processes", Metric::ProcessSum("cpu_us_per_put"), 1),
-    ("peak MiB of a node", Metric::NodeMax("resident_peak_mib"), 0),
-    ("bytes a put, each node", Metric::NodeMean("written_per_put"), 0),
-    ("restart, ms", Metric::At("/restart_ms"), 0),
-];
+/// The name, the location and the decimal places of each figure of a workload. A report may lack some of them.
+fn figures(workload: Workload) -> [(String, Metric, usize); 7] {
+    let (unit, rate, cpu) = match workload {
+        Workload::Payments => ("payment", "/rate", "cpu_us_per_transaction"),
+        _ => ("put", "/puts_per_s", "cpu_us_per_put"),
+    };
+    let peak = Metric::At("/until_stopped/resident_peak_mib");
+    let written = Metric::At("/until_stopped/written_per_operation");
+    [
+        (format!("{unit}s a second"), Metric::At(rate), 0),
+        ("p50, us".to_owned(), Metric::At("/latency_us/p50"), 0),
+        ("p99, us".to_owned(), Metric::At("/latency_us/p99"), 0),
+        (format!("cpu us a {unit}, all processes"), Metric::ProcessSum(cpu), 1),
+        ("peak MiB of a node".to_owned(), peak, 0),
+        (format!("bytes a {unit}, each node"), written, 0),
+        ("restart, ms".to_owned(), Metric::At("/restart_ms"), 0),
+    ]
+}
 
 /// Counts that are zero in an undisturbed turn: a name and a location.
 const DISTURBANCES: [(&str, &str); 5] = [
@@ -27,6 +35,7 @@ const DISTURBANCES: [(&str, &str); 5] = [
 
 /// The measurement of one system with one workload.
 pub(super) struct Turn {
+    /// Zero for a fill.
     pub(super) round: u32,
     pub(super) workload: Workload,
     pub(super) system: System,
@@ -36,7 +45,10 @@ pub(super) struct Turn {
 impl Turn {
     pub(super) fn line(&self) -> String {
         let (workload, system) = (self.workload.name(), self.system.name());
-        format!("{workload:8} {system:5}  {}", figures(&self.report))
+        format!(
+            "{workload:10} {system:5}  {}",
+            format_figures(self.workload, &self.report)
+        )
     }
 
     pub(super) fn to_json(&self) -> Value {
@@ -46,9 +58,9 @@ impl Turn {
 }
 
 /// Formats the figures of a report, and whatever disturbed its run, in one line.
-pub(super) fn figures(report: &Value) -> String {
-    let figures = FIGURES
-        .iter()
+fn format_figures(workload: Workload, report: &Value) -> String {
+    let figures = figures(workload)
+        .into_iter()
         .filter_map(|(name, metric, decimals)| Some(format!("{name} {:.decimals$}", metric.read(report)?)));
     let disturbances = DISTURBANCES.iter().filter_map(|(name, pointer)| {
         let count = field(report, pointer);
@@ -61,7 +73,7 @@ pub(super) fn figures(report: &Value) -> String {
 pub(super) fn text(turns: &[Turn]) -> String {
     let mut lines = Vec::new();
     for workload in Workload::ALL {
-        for (figure, metric, decimals) in &FIGURES {
+        for (figure, metric, decimals) in &figures(workload) {
             let of = |workload, system| values(turns, workload, system, metric);
             let mut rows = Vec::new();
             for system in System::ALL {
@@ -79,7 +91,7 @@ pub(super) fn text(turns: &[Turn]) -> String {
             let mut heading = Some(format!("{}: {figure}", workload.name()));
             for (name, text) in rows {
                 let Some(text) = text else { continue };
-                lines.push(format!("{:38} {name:14} {text}", heading.take().unwrap_or_default()));
+                lines.push(format!("{:42} {name:14} {text}", heading.take().unwrap_or_default()));
             }
         }
     }
@@ -137,12 +149,16 @@ mod tests {
     }
 
     #[test]
-    fn the_figures_of_a_node_leave_out_the_client() {
-        let process = |mib, bytes| json!({"resident_peak_mib": mib, "written_per_put": bytes, "cpu_us_per_put": 2});
-        let processes = [process(300, 1_000), process(200, 2_000), process(900, 0)];
+    fn a_line_has_the_unit_of_its_workload_and_the_disturbances() {
+        let process = json!({"cpu_us_per_put": 2, "cpu_us_per_transaction": 20});
+        let report =
+            json!({"rate": 5, "puts_per_s": 50, "processes": [process, process], "failed": "0", "rejected": "3"});
         assert_eq!(
-            figures(&json!({"processes": processes, "failed": "0", "rejected": "3"})),
-            "cpu us a put, all processes 6.0; peak MiB of a node 300; bytes a put, each node 1500; rejected 3"
+            [Workload::Batched, Workload::Payments].map(|workload| format_figures(workload, &report)),
+            [
+                "puts a second 50; cpu us a put, all processes 4.0; rejected 3",
+                "payments a second 5; cpu us a payment, all processes 40.0; rejected 3"
+            ]
         );
     }
 }
