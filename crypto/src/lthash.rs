@@ -30,7 +30,7 @@ impl LtHash {
         Self(Box::new([0; LANES]))
     }
 
-    /// Adds each of `elements`. With AVX2, this is faster than adding them one by one.
+    /// Adds each of `elements`. This can be faster than adding them one by one.
     pub fn add(&mut self, elements: &[&[u8]]) {
         self.apply(elements, u16::wrapping_add);
     }

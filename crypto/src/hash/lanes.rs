@@ -50,7 +50,7 @@ fn detect() -> Option<Avx2> {
     Level::new().as_avx2().filter(|_| !cfg!(debug_assertions))
 }
 
-/// Hashes each of `inputs`. Returns `None` if the processor lacks AVX2.
+/// Hashes each of `inputs`. Returns `None` if [`detect`] finds no AVX2.
 pub(super) fn hash_each(context: Context, inputs: &[&[u8]]) -> Option<Vec<Hash>> {
     let avx2 = detect()?;
     let key = key_of(context);
@@ -82,7 +82,7 @@ pub(super) fn hash_each(context: Context, inputs: &[&[u8]]) -> Option<Vec<Hash>>
 }
 
 /// Sets `sum` to the sum of the extended outputs of `inputs`, as 16-bit numbers that wrap. Returns false instead if an
-/// input has several chunks, if the processor lacks AVX2, or if it has AVX-512, with which `blake3` uses sixteen lanes.
+/// input has several chunks, if [`detect`] finds no AVX2, or with AVX-512, with which `blake3` uses sixteen lanes.
 pub(crate) fn sum_outputs(context: Context, inputs: &[&[u8]], sum: &mut [u8; LTHASH_LENGTH]) -> bool {
     let Some(avx2) = detect() else {
         return false;
@@ -289,4 +289,24 @@ fn transpose(mut rows: [Words; 8]) -> [Words; 8] {
         }
     }
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// [`sum_outputs`] bypasses this code with AVX-512, so no other test reaches it there.
+    #[test]
+    fn the_extended_output_matches_blake3_on_any_processor_with_avx2() {
+        let Some(avx2) = Level::new().as_avx2() else { return };
+        let (context, input) = (Context::StateElement, Vec::from_iter((0..251).cycle().take(CHUNK_LEN)));
+        for length in 0..=CHUNK_LEN {
+            let [mut found, mut expected] = [[0; LTHASH_LENGTH]; 2];
+            sum_chunk_outputs(avx2, &key_of(context), &[&input[..length]], &mut found);
+            crate::hash::Hasher::new(context)
+                .update(&input[..length])
+                .finish_into(&mut expected);
+            assert_eq!(found, expected, "{length} bytes");
+        }
+    }
 }

@@ -160,7 +160,7 @@ pub(super) struct WriteBuffer<'b> {
     version: Version,
     /// For each written cell: its index, the last operation that wrote it, and the value.
     writes: Vec<(usize, u32, NewValue<'b>)>,
-    /// For each cell, where in `writes` it was last put. This is never cleared, so that entry may now be another cell's.
+    /// For each cell, where in `writes` it was last put. Never cleared, so it may point to another cell's write.
     positions: Vec<usize>,
 }
 
