@@ -16,12 +16,15 @@ use super::disk::Image;
 use super::script::{self, LogState, Script};
 
 /// The families that follow from the log.
-const DERIVED: [Family; 5] = [
+const DERIVED: [Family; 8] = [
     Family::State,
     Family::Results,
     Family::History,
     Family::Transactions,
     Family::Recent,
+    Family::Journal,
+    Family::Places,
+    Family::Pieces,
 ];
 
 /// Every derived record, as stored.

@@ -147,7 +147,16 @@ fn copy(dir: &Path) -> Option<Image> {
 
 fn kind(name: &str) -> &str {
     let kinds = [
-        ".log", ".sst", ".blob", "MANIFEST", "CURRENT", "OPTIONS", "IDENTITY", "LOCK",
+        ".log",
+        ".sst",
+        ".blob",
+        "MANIFEST",
+        "CURRENT",
+        "OPTIONS",
+        "IDENTITY",
+        "LOCK",
+        "journal.cache",
+        "journal.index",
     ];
     kinds.into_iter().find(|kind| name.contains(kind)).unwrap()
 }
@@ -275,6 +284,9 @@ fn damaged_bytes_are_never_served_and_only_logs_shorten() {
     assert_eq!(came_to(Outcome::Earlier), logs);
     let named = came_to(Outcome::Named);
     assert!(named.is_disjoint(&logs), "where a log is damaged it ends: {named:?}");
+    let is_disposable = |kind: &str| kind.starts_with("journal.");
+    assert_eq!(image.keys().filter(|name| is_disposable(name)).count(), 2);
+    assert!(!named.iter().any(|(kind, _)| is_disposable(kind)), "{named:?}");
     let patchy = came_to(Outcome::Patchy);
     assert!(patchy.is_subset(&BTreeSet::from([("MANIFEST", "cut")])), "{patchy:?}");
     assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong.join("\n"));

@@ -15,6 +15,7 @@ mod damage;
 mod disk;
 mod images;
 mod lines;
+mod migration;
 mod runs;
 mod script;
 mod trace;

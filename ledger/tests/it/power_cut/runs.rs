@@ -2,8 +2,8 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::PathBuf;
-use std::process::Command;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 
 use quipu_crypto::id::Height;
 use quipu_ledger::store::Store;
@@ -47,6 +47,30 @@ pub fn can_trace() -> bool {
     false
 }
 
+/// Runs an ignored test of this program under `strace`, and replays on `disk` what it does to `dir`.
+pub fn trace_test(test: &str, dir: &Path, life: &str, disk: &mut Disk) -> (Output, Vec<Event>) {
+    let scratch = tempfile::tempdir().unwrap();
+    let (trace, marks) = (scratch.path().join("trace"), scratch.path().join("marks"));
+    File::create(&marks).unwrap();
+    let marks = marks.canonicalize().unwrap();
+    let output = trace::traced(&std::env::current_exe().unwrap(), &trace)
+        .args(["--exact", test, "--ignored", "--nocapture"])
+        .env(DIR, dir)
+        .env(MARKS, &marks)
+        .env(LIFE, life)
+        .output()
+        .unwrap();
+    let events = Follower::new(disk, dir, &marks).follow(&fs::read_to_string(trace).unwrap());
+    let events = events.unwrap_or_else(|error| panic!("{error}\n{}", String::from_utf8_lossy(&output.stderr)));
+    (output, events)
+}
+
+/// The store's directory and the file of marks, if [`trace_test`] has started this process.
+pub fn traced_files() -> Option<(PathBuf, File)> {
+    let marks = File::options().append(true).open(std::env::var_os(MARKS)?).unwrap();
+    Some((std::env::var_os(DIR)?.into(), marks))
+}
+
 /// What happened to the directory, and the boundaries on the way.
 pub struct Recording<'s> {
     script: &'s Script,
@@ -81,30 +105,13 @@ impl<'s> Recording<'s> {
 
     /// Lets the process perform everything up to the operation `last`.
     pub fn live(&mut self, last: usize, end: End) {
-        let scratch = tempfile::tempdir().unwrap();
-        let (trace, marks) = (scratch.path().join("trace"), scratch.path().join("marks"));
-        File::create(&marks).unwrap();
-        let marks = marks.canonicalize().unwrap();
-        let output = trace::traced(&std::env::current_exe().unwrap(), &trace)
-            .args([
-                "--exact",
-                "power_cut::runs::the_process_that_is_traced",
-                "--ignored",
-                "--nocapture",
-            ])
-            .env(DIR, self.store())
-            .env(MARKS, &marks)
-            .env(LIFE, format!("{} {last} {end:?}", self.next))
-            .output()
-            .unwrap();
+        let (dir, life) = (self.store(), format!("{} {last} {end:?}", self.next));
+        let disk = self.disks.last_mut().unwrap();
+        let (output, events) = trace_test("power_cut::runs::the_process_that_is_traced", &dir, &life, disk);
         let stopped = output.status.success();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert_eq!(stopped, end == End::Stopped, "{:?}: {errors}", output.status);
 
-        let dir = self.store();
-        let disk = self.disks.last_mut().unwrap();
-        let trace = fs::read_to_string(trace).unwrap();
-        let events = Follower::new(disk, &dir, &marks).follow(&trace).unwrap();
         for event in events {
             match event {
                 Event::Mark(mark) => self.mark(&mark),
@@ -182,6 +189,10 @@ impl<'s> Recording<'s> {
             // How many are merged away by the end is a matter of when RocksDB's threads get their turn.
             assert!(made > 10 && removed > 0, "{made} {ending} made, {removed} removed");
         }
+        assert!(
+            self.turnover("journal.index.new").0 > 1,
+            "no checkpoint of the key index was replaced"
+        );
         assert!(self.now.flushed > Height::ZERO, "nothing was flushed on demand");
     }
 
@@ -203,7 +214,7 @@ impl<'s> Recording<'s> {
 #[test]
 #[ignore = "started by the tests of the power cut"]
 fn the_process_that_is_traced() {
-    let Some(dir) = std::env::var_os(DIR).map(PathBuf::from) else {
+    let Some((dir, mut marks)) = traced_files() else {
         return;
     };
     let life = std::env::var(LIFE).unwrap();
@@ -212,10 +223,6 @@ fn the_process_that_is_traced() {
     let last: usize = life.next().unwrap().parse().unwrap();
     let end = life.next().unwrap();
     let script = script::write();
-    let mut marks = File::options()
-        .append(true)
-        .open(std::env::var_os(MARKS).unwrap())
-        .unwrap();
     let mut mark = |text: String| marks.write_all(text.as_bytes()).unwrap();
     let store = if first == 1 {
         check::create(&dir, &script).unwrap()
@@ -234,7 +241,7 @@ fn the_process_that_is_traced() {
         }
     }
     if end == "Stopped" {
-        running.store.flush().unwrap();
+        running.store.close().unwrap();
         return;
     }
     let this = rustix::process::getpid();

@@ -142,6 +142,13 @@ pub fn perform(script: &Script, number: usize, running: Running, split: bool) ->
         Step::Reopen => {
             let dir = store.dir().to_owned();
             drop(executor);
+            // Only `close` writes a checkpoint of the key index. Without it, the next start finds an older one.
+            let reopenings = script.steps[..number]
+                .iter()
+                .filter(|step| matches!(step, Step::Reopen));
+            if reopenings.count() % 2 == 1 {
+                store.close()?;
+            }
             drop(store);
             return Ok(Running::of(Store::open_with(&dir, &options()).unwrap()));
         }

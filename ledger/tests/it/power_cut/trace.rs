@@ -115,14 +115,7 @@ impl<'d> Follower<'d> {
     /// Names that do not stand for the same here as in the real directory.
     fn differences(&self) -> Vec<String> {
         let rebuilt = self.disk.image(&self.disk.moment(), Cut::Killed);
-        let mut real = Image::new();
-        for entry in fs::read_dir(&self.dir).unwrap() {
-            let entry = entry.unwrap();
-            let name = entry.file_name().into_string().unwrap();
-            if !is_unread(&name) {
-                real.insert(name, fs::read(entry.path()).unwrap());
-            }
-        }
+        let real = read_directory(&self.dir);
         let names = rebuilt.keys().chain(real.keys());
         let differ = names.filter(|name| rebuilt.get(*name) != real.get(*name));
         differ.cloned().collect()
@@ -338,6 +331,19 @@ impl<'d> Follower<'d> {
         }
         Ok(())
     }
+}
+
+/// The files of a real directory that the model tracks.
+pub fn read_directory(dir: &Path) -> Image {
+    let mut image = Image::new();
+    for entry in fs::read_dir(dir).unwrap() {
+        let entry = entry.unwrap();
+        let name = entry.file_name().into_string().unwrap();
+        if !is_unread(&name) {
+            image.insert(name, fs::read(entry.path()).unwrap());
+        }
+    }
+    image
 }
 
 /// Files that RocksDB writes but never reads: its messages, its lock.
