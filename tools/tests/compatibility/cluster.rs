@@ -5,7 +5,7 @@ use std::fs::File;
 use quipu_testkit::{Process, wait_for};
 use serde_json::Value;
 
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, store_format};
 use crate::run::network::listed;
 use crate::run::{daemon, number, text};
 
@@ -67,6 +67,10 @@ impl<'a> Cluster<'a> {
         for dir in dirs {
             let report = fixture.verify(&dir, &format!("{height}:{}", text(&put["block"])));
             assert!(number(&report["executed"]) >= height, "{dir}: {report}");
+            assert!(
+                matches!(store_format(&fixture.path(&dir)), 5 | 6),
+                "{dir} is not migrated"
+            );
         }
     }
 

@@ -1,7 +1,7 @@
 //! Backups and exports written by a release: they verify, and a node restored from them joins the network.
 
 use crate::cluster::Cluster;
-use crate::fixture::{ADMINISTRATORS, Fixture, tip};
+use crate::fixture::{ADMINISTRATORS, Fixture, store_format, tip};
 
 test_fixtures!(backup_restores_and_rejoins, quick: [cee339a_format_2], full: [cee339a_format_1, f71a5ca_paxos]);
 test_fixtures!(export_verifies_and_imports, quick: [cee339a_format_1], full: [cee339a_format_2, f71a5ca_paxos]);
@@ -9,6 +9,7 @@ test_fixtures!(export_verifies_and_imports, quick: [cee339a_format_1], full: [ce
 fn backup_restores_and_rejoins(fixture: &Fixture) {
     let recorded_tip = tip(&fixture.replay("backup")[0][0]);
     restore(fixture, "backup", &recorded_tip);
+    assert_eq!(store_format(&fixture.path("restored")), 3);
 
     let mut cluster = Cluster::start(fixture, "stopped");
     let replace = ["node", "replace", "node1", "restored/node.pub.toml"];
@@ -41,4 +42,9 @@ pub(crate) fn restore(fixture: &Fixture, backup: &str, expected_tip: &str) {
     let node = ["--name", "node1", "--address", &address, "--listen", &address];
     fixture.json(&[&restore[..], &node].concat());
     assert_eq!(tip(&fixture.verify("restored", expected_tip)), expected_tip);
+    // Only the node's first start migrates the store.
+    assert_eq!(
+        store_format(&fixture.path("restored")),
+        store_format(&fixture.path(backup))
+    );
 }

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quipu_ledger::store::Store;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -37,6 +38,7 @@ archives! {
     f71a5ca_paxos = ("f71a5ca-paxos", 2);
     f71a5ca_level_1 = ("f71a5ca-level-1", 2);
     f71a5ca_levels_2_3 = ("f71a5ca-levels-2-3", 2);
+    store_5_6 = ("COMMIT-store-5-6", 2);
 }
 
 /// A private copy of one archive. `make-fixtures.sh` lists its contents.
@@ -143,4 +145,11 @@ impl Fixture {
 /// Returns the last block of a verification report as `HEIGHT:HASH`.
 pub(crate) fn tip(report: &Value) -> String {
     format!("{}:{}", text(&report["height"]), text(&report["tip"]))
+}
+
+/// Returns the store format of a stopped node's directory, or of a backup.
+pub(crate) fn store_format(dir: &Path) -> u32 {
+    let scratch = tempfile::tempdir().unwrap();
+    let store = Store::open_read_only(&dir.join("data"), scratch.path()).unwrap();
+    store.format_version().unwrap()
 }

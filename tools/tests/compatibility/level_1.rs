@@ -4,12 +4,12 @@ use std::path::Path;
 use std::process::Command;
 
 use quipu_ledger::asset::AssetAction;
-use quipu_ledger::store::Store;
+use quipu_ledger::store::{Executor, Store};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
 use crate::copies::{export_verifies_and_imports, restore};
-use crate::fixture::{Fixture, tip};
+use crate::fixture::{Fixture, store_format, tip};
 use crate::payments::{name, payment, submit_command};
 use crate::run::web::python_is_there;
 use crate::run::{CommandOutput, said, words};
@@ -76,12 +76,17 @@ fn node_continues(fixture: &Fixture) {
 
 fn backups_exports_and_small_files_open(fixture: &Fixture) {
     fixture.replay("files");
-    restore(fixture, "backup", &tip(&fixture.replay("backup")[0][0]));
+    let recorded_tip = tip(&fixture.replay("backup")[0][0]);
+    restore(fixture, "backup", &recorded_tip);
+    assert_eq!(store_format(&fixture.path("restored")), 4);
     let assert_upgraded = || {
         let store = Store::open(&fixture.path("restored/data")).unwrap();
         assert_eq!(store.required_level().map(|required| required.level.0), Some(1));
+        Executor::open(&store).unwrap();
+        assert_eq!(store.format_version(), Ok(6));
     };
     assert_upgraded();
+    fixture.verify("restored", &recorded_tip);
     std::fs::remove_dir_all(fixture.path("restored")).unwrap();
     export_verifies_and_imports(fixture);
     assert_upgraded();

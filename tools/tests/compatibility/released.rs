@@ -9,11 +9,13 @@
 mod archive;
 mod cli;
 mod clients;
+mod differential;
 mod levels;
 mod linked;
 mod load;
 mod network;
 mod paxos;
+mod rollback;
 mod system;
 mod upgrade;
 

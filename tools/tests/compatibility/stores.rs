@@ -1,8 +1,9 @@
 //! Node directories written by a release: today's nodes open them with all their content and extend the chain.
 
 use crate::cluster::Cluster;
+use crate::copies::restore;
 use crate::files::{resubmit_transactions, sign_and_send_request};
-use crate::fixture::{Fixture, tip};
+use crate::fixture::{self, Fixture, store_format, tip};
 use crate::run::number;
 
 test_fixtures!(stopped_nodes_open_and_continue, quick: [cee339a_format_1], full: [cee339a_format_2, f71a5ca_paxos]);
@@ -29,4 +30,17 @@ fn killed_nodes_recover_and_continue(fixture: &Fixture) {
     fixture.replay("killed-content");
     cluster.commit_and_verify();
     fixture.verify("killed/node1", &tip(&reports[0][0]));
+}
+
+#[test]
+fn store_formats_5_and_6_open_and_continue() {
+    let fixture = &fixture::store_5_6();
+    restore(fixture, "backup", &tip(&fixture.replay("backup")[0][0]));
+    for (folder, format) in [("stopped", 5), ("killed", 6)] {
+        assert_eq!(store_format(&fixture.path(folder).join("node1")), format);
+        fixture.replay(&format!("{folder}-verify"));
+        let cluster = Cluster::start(fixture, folder);
+        fixture.replay(&format!("{folder}-content"));
+        cluster.commit_and_verify();
+    }
 }

@@ -28,7 +28,7 @@ pub(crate) const LATEST: Release = Release {
 pub(crate) const ALL: [Release; 2] = [
     Release {
         commit: "cee339a",
-        skipped_tests: &["released::linked::"],
+        skipped_tests: &["released::differential::", "released::linked::"],
     },
     LATEST,
 ];

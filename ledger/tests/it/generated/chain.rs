@@ -23,10 +23,10 @@ use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::transaction::SignedTransaction;
 use serde_json::{Value, json};
 
+use super::fixture;
 use super::maps::Maps;
 use super::names::{ALICE, CAROL, approvals, name, namespace};
 use super::threads::Threads;
-use crate::fixture;
 
 /// The lowest level that this program does not implement.
 pub const UNKNOWN_LEVEL: u32 = Level::HIGHEST.0 + 1;

@@ -7,3 +7,5 @@ pub mod maps;
 pub mod names;
 pub mod threads;
 pub mod traffic;
+
+use super::fixture;

@@ -6,7 +6,7 @@ use quipu_ledger::asset::{Account, Amount, Payment};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::{Name, Owner};
 
-use crate::fixture;
+use super::fixture;
 
 /// The senders. Alice belongs to `org-0`, Bob and Carol to `org-1`, and the stranger is not a member.
 pub const ALICE: u8 = 0;

@@ -12,8 +12,8 @@ use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::transaction::SignedTransaction;
 
 use super::chain::{ExportedChain, UNKNOWN_LEVEL, approve_request, approve_upgrade, instruct};
+use super::fixture;
 use super::names::{ALICE, BOB, CAROL, STRANGER, member, name, namespace, put_bytes};
-use crate::fixture;
 
 const NAMESPACES: [&str; 11] = [
     "default",

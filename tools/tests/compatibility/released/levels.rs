@@ -1,25 +1,23 @@
 //! A network that the released programs founded is raised to the highest protocol level, under write load.
 //!
-//! While a released node is in the membership, the upgrade is refused and a node can be rolled back. Afterwards
-//! released nodes are shut out, and released clients keep working.
+//! While a released node is in the membership, the upgrade is refused. Afterwards released nodes are shut out,
+//! and released clients keep working.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quipu_ledger::store::Store;
-use quipu_ledger::store::schema::Family;
 use quipu_testkit::{Process, wait_for};
 
+use super::clients;
 use super::load::Load;
-use super::network::{Version, init_released_node, released, restart_as, start_released_network, status_of};
+use super::network::{
+    Version, init_snapshot_learner, released, restart_as, start_learner, start_released_network, status_of,
+};
+use super::rollback::assert_release_refuses;
 use super::system::Requests;
 use super::upgrade::{assert_state, write_with_leader};
-use super::{clients, program};
 use crate::cluster::NODES;
-use crate::run::daemon::start_with;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, number, said};
 
@@ -71,7 +69,7 @@ fn upgrade_to_the_highest_level(format: u8) {
     });
     assert_state(&network, &writes);
 
-    released_node_refuses_the_store(&network, "node4");
+    assert_release_refuses(&network, "node4", 6);
     fs::remove_dir_all(network.path("node4")).unwrap();
     fs::rename(network.path("before-upgrade"), network.path("node4")).unwrap();
     released_node_is_fenced(&network, "node4", upgraded_at);
@@ -131,12 +129,12 @@ fn refuse_with_a_released_voter(network: &Network, load: &Load) {
     requests.send("node3", &upgrade).expect(6);
     assert_names(&requests.send("node2", &upgrade), &["node3"]);
 
-    // node1 has led and refused an upgrade with today's program, and can still be rolled back.
+    // The refused upgrades have not reached the log of node1, so its store is not marked as upgraded.
+    network.ok("network stop node1");
+    assert_release_refuses(network, "node1", 5);
+    network.ok("network start node1");
     restart_as(network, "node3", Version::Current);
-    restart_as(network, "node1", Version::Released);
-    write_with_leader(network, load, "node1");
     assert_eq!(level(network), 0);
-    restart_as(network, "node1", Version::Current);
 }
 
 /// Returns node4, which then runs today's program. Leaves a copy of its directory from before that in `before-upgrade`.
@@ -156,53 +154,10 @@ fn refuse_with_a_released_learner(network: &Network, load: &Load) -> Process {
     learner
 }
 
-/// `quipu network start` knows only the nodes of the genesis.
-fn start_learner(network: &Network, name: &str, version: Version) -> Process {
-    start_with(Command::new(version.node_program()), network.dir(), name)
-}
-
-/// Adds a learner that asks for a snapshot as soon as it is a few blocks behind. Does not start it.
+/// Does not start the learner.
 fn add_released_learner(network: &Network, name: &str) {
-    init_released_node(network, name);
-    let path = network.path(name).join("node.toml");
-    let settings = fs::read_to_string(&path).unwrap();
-    fs::write(path, settings.replace("snapshot_blocks = 10000", "snapshot_blocks = 5")).unwrap();
+    init_snapshot_learner(network, name);
     released(network, &format!("node add {name}/node.pub.toml")).expect(0);
-}
-
-/// Every record in a node's store, and the bytes of its other files. The released program opens RocksDB before it reads
-/// the format, and RocksDB then renews its own manifest and logs, so the database's files cannot be compared.
-fn contents(node: &Path) -> BTreeMap<String, Vec<u8>> {
-    let (data, scratch) = (node.join("data"), tempfile::tempdir().unwrap());
-    let paths = fs::read_dir(node).unwrap().map(|entry| entry.unwrap().path());
-    let files = paths
-        .filter(|path| *path != data)
-        .chain([data.join("incarnation.toml")]);
-    let mut contents =
-        BTreeMap::from_iter(files.map(|path| (path.display().to_string(), fs::read(path).unwrap_or_default())));
-    let store = Store::open_read_only(&data, scratch.path()).unwrap();
-    for family in Family::ALL {
-        for (key, value) in store.records(family).unwrap().map(Result::unwrap) {
-            contents.insert(format!("{}/{}", family.name(), key.escape_ascii()), value.into());
-        }
-    }
-    contents
-}
-
-fn released_node_refuses_the_store(network: &Network, name: &str) {
-    let before = contents(&network.path(name));
-    let mut node = Command::new("timeout");
-    node.arg("60").arg(program("quipu-node")).args(["run", "--dir", name]);
-    let refused = said(node.current_dir(network.dir()));
-    assert!(
-        refused.code != Some(0) && refused.err.contains("format 4"),
-        "{}",
-        refused.err
-    );
-    let after = contents(&network.path(name));
-    let places = before.keys().chain(after.keys());
-    let changed = Vec::from_iter(places.filter(|place| before.get(*place) != after.get(*place)));
-    assert!(changed.is_empty(), "{changed:?}");
 }
 
 /// Runs the released program on a store from before the upgrade, or on an empty one. It must stay below `height`.

@@ -4,11 +4,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use quipu_testkit::{reserve_address, wait_for};
+use quipu_testkit::{Process, reserve_address, wait_for};
 use serde_json::{Value, json};
 
 use super::{program, released_cli};
 use crate::cluster::NODES;
+use crate::fixture::store_format;
+use crate::run::daemon::start_with;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, node_program, number, said, text, words};
 
@@ -19,6 +21,22 @@ pub(super) enum Version {
 }
 
 impl Version {
+    /// The format of this version's stores at level 0.
+    pub(super) const fn store_format(self) -> u32 {
+        match self {
+            Self::Released => 3,
+            Self::Current => 5,
+        }
+    }
+
+    /// Runs this version's CLI. Arguments are split at spaces.
+    pub(super) fn cli(self, network: &Network, line: &str) -> CommandOutput {
+        match self {
+            Self::Released => released(network, line),
+            Self::Current => network.run(line),
+        }
+    }
+
     pub(super) fn node_program(self) -> PathBuf {
         match self {
             Self::Released => program("quipu-node"),
@@ -66,12 +84,38 @@ pub(super) fn start_named_network(name: &str, format: u8, namespaces: &[&str]) -
 }
 
 /// Creates a node's directory.
-pub(super) fn init_released_node(network: &Network, name: &str) {
+fn init_released_node(network: &Network, name: &str) {
     let address = reserve_address().to_string();
     let mut init = Command::new(program("quipu-node"));
     init.args(["init", "--dir", name, "--name", name, "--address", &address])
         .args(["--listen", &address, "--operations", &reserve_address().to_string()]);
     said(init.current_dir(network.dir())).expect(0);
+}
+
+/// Creates the directory of a node that asks for a snapshot as soon as it is a few blocks behind.
+pub(super) fn init_snapshot_learner(network: &Network, name: &str) {
+    init_released_node(network, name);
+    let path = network.path(name).join("node.toml");
+    let settings = fs::read_to_string(&path).unwrap();
+    fs::write(path, settings.replace("snapshot_blocks = 10000", "snapshot_blocks = 5")).unwrap();
+}
+
+/// `quipu network start` knows only the nodes of the genesis.
+pub(super) fn start_learner(network: &Network, name: &str, version: Version) -> Process {
+    start_with(Command::new(version.node_program()), network.dir(), name)
+}
+
+/// Verifies a stopped node or a backup with the released CLI, and returns the report. If the release cannot open the
+/// store, it verifies an export.
+pub(super) fn verify_with_release(network: &Network, name: &str) -> Value {
+    let mut copy = name.to_owned();
+    if store_format(&network.path(name)) >= Version::Current.store_format() {
+        copy += ".export";
+        network.ok(&format!("export {name} --out {copy}"));
+    }
+    released(network, &format!("verify {copy} --genesis genesis.toml"))
+        .expect(0)
+        .json()
 }
 
 /// The line of a node or an archive peer in `quipu network status`.

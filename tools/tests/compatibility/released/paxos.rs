@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::load::Load;
 use super::network::{
     Version, assert_runs, make_leader, released, restart_as, start_as, start_released_network, status_of,
-    stop_at_common_tip,
+    stop_at_common_tip, verify_with_release,
 };
 use super::source;
 use super::upgrade::{assert_state, write_with_leader};
@@ -57,20 +57,19 @@ fn verify_chain_with_adoption(format: u8) {
 
     let backup = network.run("backup create --node node1 --key administrator.key");
     let backup = text(&backup.expect(0).json()["backup"]);
-    let report = released(&network, &format!("backup verify {backup} --genesis genesis.toml"));
-    assert!(number(&report.expect(0).json()["height"]) >= last_height);
+    assert!(number(&verify_with_release(&network, &backup)["height"]) >= last_height);
 
     stop_at_common_tip(&network, last_height);
-    network.run("export node1 --out chain.export").expect(0);
     let block = format!("{last_height}:{}", text(&later["block"]));
-    for copy in NODES.into_iter().chain(["chain.export"]) {
+    for name in NODES {
+        network.ok(&format!("export {name} --out {name}.export"));
         released(
             &network,
-            &format!("verify {copy} --genesis genesis.toml --expect {block}"),
+            &format!("verify {name}.export --genesis genesis.toml --expect {block}"),
         )
         .expect(0);
     }
-    run_python_verifier(&network, &["export", "chain.export", "--expect", &block]);
+    run_python_verifier(&network, &["export", "node1.export", "--expect", &block]);
 }
 
 /// Has node1 miss a write, and then start when only node2 runs and no node leads. Succeeds if node1 opens the next
@@ -127,8 +126,7 @@ fn paxos_nodes_and_a_released_node_form_one_network() {
     elect(&network, "node3", "node1");
     stop_at_common_tip(&network, number(&put(&network, "last")["height"]));
     assert_eq!(count_in_logs(&network, "peer sent"), 0, "a node blames a peer");
-    let verify = |name| released(&network, &format!("verify {name} --genesis genesis.toml"));
-    let tips = NODES.map(|name| tip(&verify(name).expect(0).json()));
+    let tips = NODES.map(|name| tip(&verify_with_release(&network, name)));
     assert!(tips.iter().all(|other| *other == tips[0]), "{tips:?}");
 }
 

@@ -9,7 +9,10 @@ use quipu_ledger::policy::Policy;
 use quipu_node::clock;
 use serde_json::json;
 
-use super::network::{Version, contact, make_leader, released, restart_as, start_released_network, stop_at_common_tip};
+use super::network::{
+    Version, contact, make_leader, released, restart_as, start_released_network, stop_at_common_tip,
+    verify_with_release,
+};
 use crate::cluster::NODES;
 use crate::fixture::tip;
 use crate::payments::network_id;
@@ -138,7 +141,7 @@ fn send_system_puts(format: u8, is_listed: bool) {
     stop_at_common_tip(&network, number(&last["height"]));
     let reports = NODES.map(|name| {
         let verify = format!("verify {name} --genesis genesis.toml");
-        [released(&network, &verify), network.run(&verify)].map(|report| report.expect(0).json())
+        [verify_with_release(&network, name), network.ok(&verify)]
     });
     let (reports, first) = (reports.as_flattened(), &reports[0][0]);
     assert!(reports.iter().all(|report| tip(report) == tip(first)), "{reports:?}");
