@@ -18,6 +18,8 @@
 //! input in bounded memory, so whatever runs the stages only has to route packets: [`Job::run_locally`] does it with
 //! threads and temporary files, and `tools/spark` with Spark. The same input always gives the same packets, so a task
 //! can be repeated. Checksums of all packets sent and received must agree, so a lost packet cannot produce a verdict.
+//!
+//! On one machine, threads without a task help those of the map and the replay, so the work also divides within a segment.
 
 mod ancestors;
 mod finding;
@@ -25,6 +27,7 @@ mod list;
 mod local;
 mod map;
 mod packet;
+mod pipeline;
 mod plan;
 mod reduce;
 mod replay;
@@ -95,7 +98,8 @@ pub struct Job {
     options: VerifyOptions,
     /// The number of partitions of each shuffle.
     pub partitions: NonZeroU16,
-    /// How many bytes of rows a task sorts in memory before it spills them to a temporary file.
+    /// How many bytes of rows a task sorts in memory before it spills them to a temporary file. The map works on
+    /// batches of blocks of a small fraction of this size.
     pub sort_bytes: usize,
 }
 

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use quipu_ledger::verify::ChainAudit;
-use rayon::iter::{IntoParallelIterator as _, ParallelBridge as _, ParallelIterator as _};
 
 use super::packet::{COORDINATOR, read_packets, write_packet};
 use super::{AuditError, Job, Stage};
@@ -103,7 +102,7 @@ impl Job {
 
         let by_key = Routes::new(self, self.partitions.get(), &summaries)?;
         let finished = task_counter(Stage::Map, count, progress);
-        tasks.into_packets()?.par_bridge().try_for_each(|task| {
+        run_tasks(tasks.into_packets()?, |task| {
             let mapped = self.run_stage(Stage::Map, [task], &mut |to, packet| by_key.push(to, packet));
             mapped.map(|_| finished())
         })?;
@@ -117,7 +116,7 @@ impl Job {
         let after_plan = |spill: Spill| Ok::<_, AuditError>(plan.iter().cloned().map(Ok).chain(spill.into_packets()?));
         let run_partitions = |stage, inputs: Vec<Spill>, routes: &Routes<'_>| {
             let finished = task_counter(stage, self.partitions.get().into(), progress);
-            inputs.into_par_iter().try_for_each(|input| {
+            run_tasks(inputs.into_iter(), |input| {
                 let ran = self.run_stage(stage, after_plan(input)?, &mut |to, packet| routes.push(to, packet));
                 ran.map(|_| finished())
             })
@@ -129,6 +128,21 @@ impl Job {
         let report = self.run_stage(Stage::Report, after_plan(partials)?, &mut |_, _| Ok(()))?;
         Ok(report.expect("the last stage returns the report"))
     }
+}
+
+/// Has each thread of the pool run one task after another, until none is left or one has failed.
+///
+/// With a parallel iterator, a thread that waits within a task could start another, and hold the memory of both.
+fn run_tasks<T>(
+    tasks: impl Iterator<Item = T> + Send,
+    run: impl Fn(T) -> Result<(), AuditError> + Sync,
+) -> Result<(), AuditError> {
+    let remaining = Mutex::new(Some(tasks));
+    let results = rayon::broadcast(|_| {
+        let result = std::iter::from_fn(|| remaining.lock().as_mut()?.next()).try_for_each(&run);
+        result.inspect_err(|_| *remaining.lock() = None)
+    });
+    results.into_iter().collect()
 }
 
 /// Reports the start of a stage, and returns a function to call after each of its tasks.

@@ -1,5 +1,6 @@
 //! The stage `map`: checks one segment against the chain rules, starting from the context that the segment claims.
 
+mod batch;
 mod emit;
 
 use quipu_archive::{ArchiveError, SegmentReader};
@@ -8,20 +9,16 @@ use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::MembershipRecord;
-use quipu_ledger::recorded::{ChainContext, RecordedBlock};
+use quipu_ledger::recorded::ChainContext;
 use quipu_ledger::recovery::RecoverySummary;
-use quipu_ledger::rules::signatures::{self, SIGNATURE_BATCH_SIZE};
 use quipu_ledger::verify::FindingKind;
 use serde::{Deserialize, Serialize};
 
-use super::ancestors::SegmentAncestors;
+use self::batch::{Batch, Batches, MappedBlock};
 use super::finding::{Finding, Stop};
 use super::packet::{Balance, COORDINATOR, Input, Output, Packet, UNEXPECTED};
-use super::row::BlockInput;
-use super::{AuditError, Job, list};
-
-/// Blocks are collected for batch verification until they have this many bytes, or enough signatures.
-const BATCH_BYTES: usize = 2 * 1024 * 1024;
+use super::row::{BlockInput, Events};
+use super::{AuditError, Job, pipeline};
 
 /// What `plan` needs of a segment.
 #[derive(Default, Serialize, Deserialize)]
@@ -93,7 +90,6 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
         let mut mapper = Mapper {
             job,
             output,
-            ancestors: SegmentAncestors::new(job.archive()?),
             context: None,
             summary: SegmentSummary {
                 first,
@@ -148,7 +144,6 @@ impl From<ArchiveError> for Ended {
 struct Mapper<'m, 'o> {
     job: &'m Job,
     output: &'m mut Output<'o>,
-    ancestors: SegmentAncestors<'m>,
     /// The context after the last valid block.
     context: Option<ChainContext>,
     summary: SegmentSummary,
@@ -159,81 +154,40 @@ impl Mapper<'_, '_> {
         let mut reader = SegmentReader::new(self.job.archive()?.segment(self.summary.last)?)?;
         self.context = reader.context().cloned();
         self.summary.start = self.context.as_ref().map(ChainContext::digest);
-        self.context.iter().for_each(|start| self.ancestors.push(start));
-        let mut batch: Vec<(RecordedBlock, ChainContext)> = Vec::new();
-        let (mut bytes, mut count) = (0_usize, 0_usize);
-        let read = loop {
-            let recorded = match reader.next_block() {
-                // A longer segment has replaced the listed one. Its further blocks matter only for the seal.
-                Ok(Some(recorded)) if recorded.height() > self.summary.last => continue,
-                Ok(Some(recorded)) => recorded,
-                other => break other,
-            };
-            bytes = bytes.saturating_add(recorded.block().size());
-            count = count.saturating_add(recorded.outcomes().len());
-            // Contexts share their policies until a block changes them. A batch must not collect many copies.
-            let previous = batch.last().map(|(_, after)| after).or(self.context.as_ref());
-            let pair = previous.zip(reader.context());
-            let is_copied = pair.is_some_and(|(before, after)| !std::ptr::eq(before.governance(), after.governance()));
-            batch.extend(reader.context().map(|after| (recorded, after.clone())));
-            if is_copied || bytes >= BATCH_BYTES || count >= SIGNATURE_BATCH_SIZE {
-                self.check_batch(std::mem::take(&mut batch))?;
-                (bytes, count) = (0, 0);
-            }
-        };
-        self.check_batch(batch)?;
-        read?;
+        let batches = Batches::new(self.job, &mut reader, self.summary.last)?;
+        pipeline::run(batches, Batch::map, |batch| self.accept(batch))?;
         if reader.certificate().is_some() {
             self.on_certified(Some(self.summary.last));
         }
         Ok(())
     }
 
-    /// Validates blocks, each given with the context after it, and emits the rows of those that are valid.
-    fn check_batch(&mut self, batch: Vec<(RecordedBlock, ChainContext)>) -> Result<(), Ended> {
-        let blocks: Vec<&Block> = batch.iter().map(|(recorded, _)| recorded.block()).collect();
-        let invalid = signatures::check(&blocks).err();
-        for (recorded, after) in batch {
-            self.check_rules(recorded.block())?;
-            if let Some(invalid) = invalid.filter(|invalid| invalid.height == recorded.height()) {
-                let detail = format!("transaction {} ({}): {}", invalid.position, invalid.id, invalid.fault);
-                return Err(Finding::at(invalid.height, invalid.fault.code(), detail).into());
-            }
-            let digest = after.digest();
-            let probes = emit::block(self.output, self.context.as_ref(), &recorded, (&after, digest))?;
-            if !probes.is_empty() {
-                let probes = probes.into_iter().map(|name| (recorded.height(), name));
+    /// Sends the rows of the next batch, and adds its blocks to the summary.
+    fn accept(&mut self, batch: Batch<MappedBlock>) -> Result<(), Ended> {
+        for mut mapped in batch.blocks {
+            if !mapped.probes.is_empty() {
+                let probes = mapped.probes.into_iter().map(|name| (mapped.after.height(), name));
                 self.output.send(COORDINATOR, &Packet::Probes(probes.collect()))?;
                 self.summary.probe_packets = self.summary.probe_packets.saturating_add(1);
             }
-            self.note_commitment(recorded.block())?;
-            self.note_valid(recorded.block(), after, digest);
+            self.note_commitment(&mapped.block, &mut mapped.events);
+            mapped.events.send(self.output)?;
+            self.note_valid(&mapped.block, mapped.after, mapped.digest);
         }
-        Ok(())
-    }
-
-    fn check_rules(&mut self, block: &Block) -> Result<(), Ended> {
-        let Some(before) = &self.context else {
-            let finding = list::check_genesis(self.job, block)?;
-            return finding.map_or(Ok(()), |finding| Err(Finding::from(finding).into()));
+        let Some((ended, events)) = batch.ended else {
+            return Ok(());
         };
-        let checked = before.tip().check_with_ancestors(block, &self.ancestors);
-        for (height, hash) in self.ancestors.take_fetched()? {
-            emit::input(self.output, height, &BlockInput::Fetched(hash))?;
-        }
-        let finding = |error: quipu_ledger::rules::BlockValidationError| {
-            Finding::at(block.header().height, error.code(), error.to_string())
-        };
-        Ok(checked.map(drop).map_err(finding)?)
+        events.send(self.output)?;
+        Err(ended)
     }
 
     /// Handles a header that commits to a new height. The reader has compared its results chain, unless that height is
     /// in an earlier segment.
-    fn note_commitment(&mut self, block: &Block) -> Result<(), AuditError> {
+    fn note_commitment(&mut self, block: &Block, events: &mut Events) {
         let (height, executed) = (block.header().height, block.header().executed);
         let parent = self.context.as_ref().map(|before| before.tip().header().executed);
         if parent.is_none_or(|parent| parent.height == executed.height) {
-            return Ok(());
+            return;
         }
         self.summary.checkpoint = Some(Checkpoint {
             executed: executed.height,
@@ -242,9 +196,8 @@ impl Mapper<'_, '_> {
         });
         if executed.height.next() < self.summary.first {
             let committed = BlockInput::Committed(height, executed.results_chain);
-            emit::input(self.output, executed.height, &committed)?;
+            emit::input(events, executed.height, &committed);
         }
-        Ok(())
     }
 
     fn note_valid(&mut self, block: &Block, after: ChainContext, digest: Hash) {
@@ -279,7 +232,6 @@ impl Mapper<'_, '_> {
             is_shard: after.governance().is_shard(),
             has_certificates: after.tip().membership().parameters.certificates,
         });
-        self.ancestors.push(&after);
         self.context = Some(after);
     }
 

@@ -24,7 +24,7 @@ pub const MAX_PACKET_BYTES: usize = 4 * 1024 * 1024;
 /// How many bytes of rows a task buffers for all partitions together, roughly.
 const BUFFERED_BYTES: usize = 16 * 1024 * 1024;
 /// The first byte of every packet. It changes whenever the stages of two versions cannot work together.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Packet {
@@ -60,20 +60,17 @@ pub(super) struct Balance(u64);
 
 impl Balance {
     fn of(rows: &[u8]) -> Self {
-        Self(stable_hash(rows))
+        let hash = Hash::of(Context::ArchiveChecksum, &[rows]);
+        Self(
+            hash.as_bytes()
+                .first_chunk()
+                .map_or(0, |bytes| u64::from_le_bytes(*bytes)),
+        )
     }
 
     pub(super) const fn add(&mut self, other: Self) {
         self.0 = self.0.wrapping_add(other.0);
     }
-}
-
-/// A hash that is the same on every machine.
-pub(super) fn stable_hash(bytes: &[u8]) -> u64 {
-    let hash = Hash::of(Context::ArchiveChecksum, &[bytes]);
-    hash.as_bytes()
-        .first_chunk()
-        .map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 /// Decodes what another stage has encoded.

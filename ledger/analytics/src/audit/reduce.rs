@@ -7,7 +7,7 @@ use quipu_crypto::lthash::LtHash;
 use quipu_ledger::asset::RunningBalance;
 use quipu_ledger::codec;
 use quipu_ledger::operation::Version;
-use quipu_ledger::state::{PriorValue, StateKey};
+use quipu_ledger::state::StateKey;
 
 use super::packet::{self, COORDINATOR, Input, Output, Packet, Partial};
 use super::plan::Plan;
@@ -103,9 +103,9 @@ impl<'r, 'o> Reducer<'r, 'o> {
                     None => Ok(()),
                 },
                 KeyEvent::Write(position, change) => {
-                    let written = self.written_value(Version { height, position }, change, account);
+                    let written = written_value(Version { height, position }, change, account);
                     let replaced = std::mem::replace(value, written);
-                    replaced.map_or(Ok(()), |replaced| self.retire(key, replaced, height))
+                    replaced.map_or(Ok(()), |replaced| self.retire(key, &replaced, height))
                 }
             },
             // Execution itself finds a repetition within a block.
@@ -117,41 +117,22 @@ impl<'r, 'o> Reducer<'r, 'o> {
 
     fn finish_group(&mut self, group: Group) -> Result<(), AuditError> {
         match group {
-            Group::Key(key, Some(value), _) => self.retire(&key, value, Height::MAX),
+            Group::Key(key, Some(value), _) => self.retire(&key, &value, Height::MAX),
             _ => Ok(()),
         }
     }
 
-    fn written_value(&self, version: Version, change: KeyChange, account: &mut RunningBalance) -> Option<Value> {
-        let record = |whole: Vec<u8>| {
-            let stand_in = self.job.genesis.header().digesting().stand_in(whole.as_slice());
-            (stand_in.into_owned().into(), Some(whole.into()))
-        };
-        let (stand_in, whole) = match change {
-            KeyChange::Put(stand_in) => (stand_in, None),
-            KeyChange::PutRecord(whole) => record(whole.into_vec()),
-            KeyChange::Balance(change) => record(account.apply(change)),
-            KeyChange::Delete => return None,
-        };
-        Some(Value {
-            version,
-            stand_in,
-            whole,
-        })
-    }
-
     /// Accounts for a value that the block at `end` replaces: it is in the state after each block from its own up to
     /// the one before `end`.
-    fn retire(&mut self, key: &StateKey, value: Value, end: Height) -> Result<(), AuditError> {
-        let (version, start) = (value.version, value.version.height);
+    fn retire(&mut self, key: &StateKey, value: &Value, end: Height) -> Result<(), AuditError> {
+        let start = value.version.height;
         if start >= end {
             return Ok(());
         }
         let first_from = |height| self.plan.checkpoints.partition_point(|point| point.executed < height);
         let (added, removed) = (first_from(start), first_from(end));
         if added < removed {
-            let stand_in = value.stand_in.into_vec();
-            let element = PriorValue { version, stand_in }.element(key);
+            let element = value.to_prior(self.job.genesis.header().digesting()).element(key);
             let changes = &mut self.state_changes;
             changes
                 .get_mut(added)
@@ -181,10 +162,24 @@ impl<'r, 'o> Reducer<'r, 'o> {
     }
 
     fn send(&mut self, height: Height, input: &BlockInput) -> Result<(), AuditError> {
-        self.send_encoded(height, &codec::encode(input))
+        self.send_encoded(height, &codec::encode_sized(input, 256))
     }
 
     fn send_encoded(&mut self, height: Height, input: &[u8]) -> Result<(), AuditError> {
         row::send_input(self.output, self.job.archive()?.segment_length(), height, input)
     }
+}
+
+fn written_value(version: Version, change: KeyChange, account: &mut RunningBalance) -> Option<Value> {
+    let (bytes, is_whole) = match change {
+        KeyChange::Put(stand_in) => (stand_in, false),
+        KeyChange::PutRecord(whole) => (whole, true),
+        KeyChange::Balance(change) => (account.apply(change).into(), true),
+        KeyChange::Delete => return None,
+    };
+    Some(Value {
+        version,
+        bytes,
+        is_whole,
+    })
 }

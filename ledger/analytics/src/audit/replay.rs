@@ -2,38 +2,46 @@
 
 mod known_state;
 
+use std::cell::Cell;
+use std::iter::Peekable;
+
 use quipu_archive::{ArchiveError, Segment, SegmentReader, wrong_results_chain};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
+use quipu_ledger::recorded::{ChainContext, RecordedBlock};
 
 pub(super) use self::known_state::KnownState;
 use super::finding::{Finding, Findings};
 use super::packet::{self, COORDINATOR, Input, Output, Packet, Partial};
 use super::plan::Plan;
 use super::row::{self, BlockFacts, BlockInput};
-use super::{AuditError, Job};
+use super::sorter::SortedRows;
+use super::{AuditError, Job, pipeline};
 
 pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> Result<(), AuditError> {
     let plan = Plan::receive(input)?;
     let mut sorter = job.sorter();
     let balance = packet::receive_rows(input, &mut sorter)?;
+    let mut blocks = Blocks {
+        job,
+        plan: &plan,
+        rows: sorter.finish().map_err(AuditError::Scratch)?.peekable(),
+        reader: None,
+    };
     let mut replayer = Replayer {
         job,
         plan: &plan,
-        reader: None,
         findings: Findings::new(job.options.max_findings),
     };
-    let mut current: Option<(Height, Inputs)> = None;
-    for row in sorter.finish().map_err(AuditError::Scratch)? {
-        let (key, value) = row.map_err(AuditError::Scratch)?;
-        let height = row::input_height(&key)?;
-        if let Some((finished, inputs)) = current.take_if(|(previous, _)| *previous != height) {
-            replayer.check(finished, &inputs)?;
-        }
-        let (_, inputs) = current.get_or_insert_with(|| (height, Inputs::default()));
-        inputs.add(packet::decode(&value)?);
-    }
-    current.map_or(Ok(()), |(height, inputs)| replayer.check(height, &inputs))?;
+    let is_full = Cell::new(false);
+    let mut failure = None;
+    // Reading ends at the first error, because each further attempt could wait for storage that is down.
+    let prepared = std::iter::from_fn(|| blocks.prepare_next(is_full.get()).transpose());
+    let prepared = prepared.map_while(|step| step.map_err(|error| failure = Some(error)).ok());
+    pipeline::run(prepared, Step::execute, |step| {
+        replayer.record(step).map(|()| is_full.set(replayer.findings.is_full()))
+    })?;
+    failure.map_or(Ok(()), Err)?;
     let partial = Partial {
         balance,
         findings: replayer.findings.into_list(),
@@ -66,49 +74,82 @@ impl Inputs {
     }
 }
 
-struct Replayer<'r> {
-    job: &'r Job,
-    plan: &'r Plan,
-    /// The segment of the block that was executed last.
-    reader: Option<SegmentReader>,
-    findings: Findings,
+/// The replay of one block. `T` is first an [`Execution`], and then the description of a false outcome.
+struct Step<T> {
+    height: Height,
+    wrong_commitments: Vec<Finding>,
+    /// `None` if there is nothing to execute, or nothing to report.
+    execution: Option<T>,
 }
 
-impl Replayer<'_> {
-    fn check(&mut self, height: Height, inputs: &Inputs) -> Result<(), AuditError> {
-        let facts = inputs.facts.as_ref();
-        let facts = facts.ok_or(AuditError::Packets("some rows of a block are missing"))?;
+/// All that is needed to execute a block.
+struct Execution {
+    recorded: RecordedBlock,
+    before: Option<ChainContext>,
+    after: ChainContext,
+    state: KnownState,
+}
+
+impl Step<Execution> {
+    fn execute(self) -> Step<String> {
+        let execute = |block: Execution| {
+            let governance = block.before.as_ref().unwrap_or(&block.after).governance();
+            block
+                .state
+                .first_false_outcome(&block.recorded, block.after.tip().membership(), governance)
+        };
+        Step {
+            height: self.height,
+            wrong_commitments: self.wrong_commitments,
+            execution: self.execution.and_then(execute),
+        }
+    }
+}
+
+/// Joins the sorted rows with the blocks of the archive.
+struct Blocks<'b> {
+    job: &'b Job,
+    plan: &'b Plan,
+    rows: Peekable<SortedRows>,
+    /// The segment of the block that was read last.
+    reader: Option<SegmentReader>,
+}
+
+impl Blocks<'_> {
+    /// Takes the rows of the next block, and reads the block unless it is settled or `skips_execution` is set.
+    fn prepare_next(&mut self, skips_execution: bool) -> Result<Option<Step<Execution>>, AuditError> {
+        let Some((key, value)) = self.rows.next().transpose().map_err(AuditError::Scratch)? else {
+            return Ok(None);
+        };
+        let (height, mut inputs) = (row::input_height(&key)?, Inputs::default());
+        inputs.add(packet::decode(&value)?);
+        while let Some(row) = self.rows.next_if(|row| !matches!(row, Ok((next, _)) if *next != key)) {
+            inputs.add(packet::decode(&row.map_err(AuditError::Scratch)?.1)?);
+        }
+        let facts = inputs
+            .facts
+            .ok_or(AuditError::Packets("some rows of a block are missing"))?;
         if inputs.fetched.iter().any(|hash| *hash != facts.hash) {
             return Err(AuditError::Changed(height));
         }
-        for (header, results_chain) in &inputs.committed {
-            // A header beyond the valid part of the chain may be from another chain.
-            if self.plan.covers(*header) && *results_chain != facts.results_chain {
-                self.findings.extend([wrong_results_chain(*header, height).into()]);
-            }
-        }
-        if self.findings.is_full() || (facts.is_settled && inputs.state.seen.is_empty()) {
-            return Ok(());
-        }
-        // `map` has read the same blocks without a finding.
-        let changed = |error| match error {
-            AuditError::Archive(ArchiveError::Damaged(_)) => AuditError::Changed(height),
-            other => other,
-        };
-        if let Some(detail) = self.execute(height, facts, &inputs.state).map_err(changed)? {
-            let header = self.first_commitment(height).map_err(changed)?;
-            self.findings.extend([Finding::false_outcome(header, height, detail)]);
-        }
-        Ok(())
+        // A header beyond the valid part of the chain may be from another chain.
+        let committed = inputs.committed.into_iter();
+        let wrong = committed.filter(|(header, chain)| self.plan.covers(*header) && *chain != facts.results_chain);
+        let wrong_commitments = wrong
+            .map(|(header, _)| wrong_results_chain(header, height).into())
+            .collect();
+        let is_skipped = skips_execution || (facts.is_settled && inputs.state.seen.is_empty());
+        let execution = (!is_skipped).then(|| self.read(height, &facts, inputs.state));
+        let execution = execution.transpose().map_err(|error| changed(error, height))?;
+        Ok(Some(Step {
+            height,
+            wrong_commitments,
+            execution,
+        }))
     }
 
-    /// Reads the block again and executes it. Returns the description of a false outcome, if it has one.
-    fn execute(
-        &mut self,
-        height: Height,
-        facts: &BlockFacts,
-        state: &KnownState,
-    ) -> Result<Option<String>, AuditError> {
+    /// Reads the block again, and checks that it is the one that `map` has seen.
+    fn read(&mut self, height: Height, facts: &BlockFacts, state: KnownState) -> Result<Execution, AuditError> {
         let reader = match &mut self.reader {
             Some(reader) if height <= reader.segment().name().last => reader,
             reader => reader.insert(SegmentReader::new(self.job.archive()?.segment(height)?)?),
@@ -120,10 +161,35 @@ impl Replayer<'_> {
                 continue;
             }
             let after = reader.context().filter(|after| after.digest() == facts.context);
-            let after = after.ok_or(AuditError::Changed(height))?;
-            let governance = before.as_ref().unwrap_or(after).governance();
-            return Ok(state.first_false_outcome(&recorded, after.tip().membership(), governance));
+            let after = after.ok_or(AuditError::Changed(height))?.clone();
+            return Ok(Execution {
+                recorded,
+                before,
+                after,
+                state,
+            });
         }
+    }
+}
+
+/// Collects the findings, in the order of the blocks.
+struct Replayer<'r> {
+    job: &'r Job,
+    plan: &'r Plan,
+    findings: Findings,
+}
+
+impl Replayer<'_> {
+    fn record(&mut self, step: Step<String>) -> Result<(), AuditError> {
+        self.findings.extend(step.wrong_commitments);
+        if let Some(detail) = step.execution.filter(|_| !self.findings.is_full()) {
+            let header = self
+                .first_commitment(step.height)
+                .map_err(|error| changed(error, step.height))?;
+            self.findings
+                .extend([Finding::false_outcome(header, step.height, detail)]);
+        }
+        Ok(())
     }
 
     /// The first header that commits to the outcomes of the block at `height`, or else the last valid block. The
@@ -141,5 +207,13 @@ impl Replayer<'_> {
             }
         }
         Ok(at)
+    }
+}
+
+/// Turns damage into a change of the archive, because `map` has read the same blocks without a finding.
+fn changed(error: AuditError, height: Height) -> AuditError {
+    match error {
+        AuditError::Archive(ArchiveError::Damaged(_)) => AuditError::Changed(height),
+        other => other,
     }
 }

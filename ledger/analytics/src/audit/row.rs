@@ -2,7 +2,7 @@
 //!
 //! | Shuffle | Key | Sorted so that |
 //! | --- | --- | --- |
-//! | First | A [`Subject`], a height, and a number within the block | The events of a key or an id are in chain order |
+//! | First | The CRC-32 of a [`Subject`], the subject, a height, and a number within the block | The events of a key or an id are in chain order |
 //! | Second | A height | Everything about a block is together |
 
 use quipu_archive::SegmentLength;
@@ -11,12 +11,13 @@ use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::asset::BalanceChange;
 use quipu_ledger::codec;
 use quipu_ledger::operation::Version;
-use quipu_ledger::state::StateKey;
+use quipu_ledger::state::{DigestMode, PriorValue, StateKey};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use super::AuditError;
-use super::packet::{MALFORMED, Output, stable_hash};
+use super::packet::{MALFORMED, Output};
+use super::sorter;
 
 /// What the rows of one group of the first shuffle are about.
 #[derive(Serialize, Deserialize)]
@@ -50,9 +51,23 @@ pub(super) enum KeyChange {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Value {
     pub(super) version: Version,
-    pub(super) stand_in: ByteBuf,
-    /// The value itself, if policies read it.
-    pub(super) whole: Option<ByteBuf>,
+    /// The value itself if `is_whole`, and otherwise its stand-in in the state digest.
+    pub(super) bytes: ByteBuf,
+    /// Whether policies read the value.
+    pub(super) is_whole: bool,
+}
+
+impl Value {
+    /// A whole value is hashed only here, because many balances are replaced before anything needs their stand-in.
+    pub(super) fn to_prior(&self, mode: DigestMode) -> PriorValue {
+        let (version, bytes) = (self.version, self.bytes.as_slice());
+        let stand_in = if self.is_whole {
+            mode.stand_in(bytes).into_owned()
+        } else {
+            bytes.to_vec()
+        };
+        PriorValue { version, stand_in }
+    }
 }
 
 /// Something that `replay` needs for a block.
@@ -82,24 +97,42 @@ pub(super) struct BlockFacts {
     pub(super) is_settled: bool,
 }
 
-/// Sends a row of the first shuffle. `number` orders the rows of a block, and is 0 for a read.
-pub(super) fn send_event(
-    output: &mut Output<'_>,
-    subject: &Subject,
-    (height, number): (Height, u32),
-    value: &impl Serialize,
-) -> Result<(), AuditError> {
-    // No encoding is a prefix of another, so the rows of a subject stay together.
-    let mut key = codec::encode_sized(subject, 96);
-    let group = stable_hash(&key);
-    key.extend(height.get().to_be_bytes());
-    key.extend(number.to_be_bytes());
-    output.send_row(group, &key, &codec::encode(value))
+/// Encoded rows of the first shuffle that have not been sent yet.
+#[derive(Default)]
+pub(super) struct Events(Vec<u8>);
+
+impl Events {
+    /// Adds a row. `number` orders the rows of a block, and is 0 for a read.
+    pub(super) fn push(&mut self, subject: &Subject, (height, number): (Height, u32), value: &impl Serialize) {
+        // No encoding is a prefix of another, so the rows of a subject stay together.
+        let subject = codec::encode_sized(subject, 128);
+        // The checksum selects the partition. It comes first, so that sorting rarely compares long common prefixes.
+        let checksum = crc32fast::hash(&subject).to_be_bytes();
+        let key = [
+            &checksum[..],
+            &subject,
+            &height.get().to_be_bytes(),
+            &number.to_be_bytes(),
+        ]
+        .concat();
+        sorter::encode_row(&mut self.0, &key, &codec::encode_sized(value, 64));
+    }
+
+    pub(super) fn send(self, output: &mut Output<'_>) -> Result<(), AuditError> {
+        let mut rest = self.0.as_slice();
+        while let Some((key, value, next)) = sorter::split_row(rest) {
+            let checksum = key.first_chunk().expect("each key starts with a checksum");
+            output.send_row(u32::from_be_bytes(*checksum).into(), key, value)?;
+            rest = next;
+        }
+        Ok(())
+    }
 }
 
 /// Splits a key of the first shuffle into the encoded subject and the height.
 pub(super) fn split_event_key(key: &[u8]) -> Result<(&[u8], Height), AuditError> {
-    let (rest, _) = key.split_last_chunk::<4>().ok_or(MALFORMED)?;
+    let (_, rest) = key.split_first_chunk::<4>().ok_or(MALFORMED)?;
+    let (rest, _) = rest.split_last_chunk::<4>().ok_or(MALFORMED)?;
     let (subject, height) = rest.split_last_chunk().ok_or(MALFORMED)?;
     Ok((subject, Height(u64::from_be_bytes(*height))))
 }

@@ -41,13 +41,18 @@ pub(super) fn split_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     Some((key, value, rest))
 }
 
+/// The first eight bytes of a key, padded with zeros. They decide most comparisons without a read of the rows.
+fn key_head(key: &[u8]) -> u64 {
+    u64::from_be_bytes(std::array::from_fn(|at| key.get(at).copied().unwrap_or_default()))
+}
+
 pub(super) struct Sorter {
     scratch: PathBuf,
     budget: usize,
     /// The encoded rows that have not been spilled.
     buffer: Vec<u8>,
-    /// Where each of those rows starts.
-    offsets: Vec<usize>,
+    /// The [`key_head`] of each of those rows, and where the row starts.
+    offsets: Vec<(u64, usize)>,
     /// The sorted files by level. A file of one level is the merge of [`FAN_IN`] files of the level below.
     levels: Vec<Vec<File>>,
 }
@@ -64,7 +69,7 @@ impl Sorter {
     }
 
     pub(super) fn push(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.offsets.push(self.buffer.len());
+        self.offsets.push((key_head(key), self.buffer.len()));
         encode_row(&mut self.buffer, key, value);
         let used = self.buffer.len().saturating_add(size_of_val(self.offsets.as_slice()));
         if used >= self.budget { self.spill() } else { Ok(()) }
@@ -78,13 +83,14 @@ impl Sorter {
 
     fn spill(&mut self) -> io::Result<()> {
         let buffer = &self.buffer;
-        let row = |offset: usize| {
+        let row = |(_, offset): (u64, usize)| {
             buffer
                 .get(offset..)
                 .and_then(split_row)
                 .map(|(key, value, _)| (key, value))
         };
-        self.offsets.sort_unstable_by_key(|offset| row(*offset));
+        self.offsets
+            .sort_unstable_by(|left, right| left.0.cmp(&right.0).then_with(|| row(*left).cmp(&row(*right))));
         let (mut run, mut encoded) = (self.new_run()?, Vec::new());
         for (key, value) in self.offsets.drain(..).filter_map(row) {
             encoded.clear();
@@ -189,7 +195,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
         fn any_budget_gives_the_rows_in_order(
-            rows in vec((vec(0_u8..3, 0..6), vec(any::<u8>(), 0..40)), 0..200),
+            rows in vec((vec(0_u8..2, 0..12), vec(any::<u8>(), 0..40)), 0..200),
             budget in 1_usize..2000,
         ) {
             let mut expected = rows.clone();

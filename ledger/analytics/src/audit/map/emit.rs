@@ -6,24 +6,22 @@ use quipu_ledger::execute::{BlockAccesses, Change};
 use quipu_ledger::recorded::{ChainContext, RecordedBlock};
 use serde_bytes::ByteBuf;
 
-use crate::audit::AuditError;
-use crate::audit::packet::Output;
 use crate::audit::replay::KnownState;
-use crate::audit::row::{BlockFacts, BlockInput, KeyChange, KeyEvent, Subject, send_event};
+use crate::audit::row::{BlockFacts, BlockInput, Events, KeyChange, KeyEvent, Subject};
 
-/// Sends something to the replay of the block at `height`, by way of `reduce`.
-pub(super) fn input(output: &mut Output<'_>, height: Height, input: &BlockInput) -> Result<(), AuditError> {
-    send_event(output, &Subject::Block(height), (height, 0), input)
+/// Adds a row that `reduce` passes on to the replay of the block at `height`.
+pub(super) fn input(events: &mut Events, height: Height, input: &BlockInput) {
+    events.push(&Subject::Block(height), (height, 0), input);
 }
 
 /// Emits a block's ids, reads, writes and facts. `digest` is that of the context `after`. Returns the key prefixes
 /// whose use the block depends on.
 pub(super) fn block(
-    output: &mut Output<'_>,
+    events: &mut Events,
     before: Option<&ChainContext>,
     recorded: &RecordedBlock,
     (after, digest): (&ChainContext, Hash),
-) -> Result<Vec<ByteBuf>, AuditError> {
+) -> Vec<ByteBuf> {
     let (height, header) = (recorded.height(), recorded.block().header());
     let governance = before.unwrap_or(after).governance();
     let membership = after.tip().membership();
@@ -38,10 +36,10 @@ pub(super) fn block(
     // An expired transaction neither is a duplicate nor makes a later one a duplicate.
     let transactions = recorded.transactions();
     for (position, transaction, _) in transactions.filter(|(_, found, _)| header.time < found.body().expires_at) {
-        send_event(output, &Subject::Id(transaction.id()), (height, position), &())?;
+        events.push(&Subject::Id(transaction.id()), (height, position), &());
     }
     for key in accesses.reads {
-        send_event(output, &Subject::Key(key), (height, 0), &KeyEvent::Read)?;
+        events.push(&Subject::Key(key), (height, 0), &KeyEvent::Read);
     }
     for (write, number) in accesses.writes.into_iter().zip(1..) {
         let change = match write.change {
@@ -51,7 +49,7 @@ pub(super) fn block(
             Change::Delete => KeyChange::Delete,
         };
         let event = KeyEvent::Write(write.version.position, change);
-        send_event(output, &Subject::Key(write.key), (height, number), &event)?;
+        events.push(&Subject::Key(write.key), (height, number), &event);
     }
     let facts = BlockFacts {
         hash: recorded.block().hash(),
@@ -59,10 +57,10 @@ pub(super) fn block(
         results_chain: after.results_chain(),
         is_settled,
     };
-    input(output, height, &BlockInput::Facts(facts))?;
-    Ok(accesses
+    input(events, height, &BlockInput::Facts(facts));
+    accesses
         .emptiness
         .iter()
         .map(|prefix| prefix.as_bytes().to_vec().into())
-        .collect())
+        .collect()
 }

@@ -1,6 +1,6 @@
 //! The part of the state that one block reads, and the execution of the block against it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 
 use quipu_crypto::id::TransactionId;
@@ -17,7 +17,7 @@ use crate::audit::row::Value;
 /// What `reduce` has found for a block. Every other key is absent, and every other id new.
 #[derive(Default)]
 pub(in crate::audit) struct KnownState {
-    pub(super) values: BTreeMap<StateKey, Value>,
+    pub(super) values: HashMap<StateKey, Value>,
     pub(super) seen: BTreeSet<TransactionId>,
     pub(super) in_use: BTreeSet<ByteBuf>,
 }
@@ -63,11 +63,8 @@ fn describe(outcome: Outcome) -> String {
 impl StateView for KnownState {
     type Error = Infallible;
 
-    fn values(&self, keys: &[StateKey], _: DigestMode) -> Result<Vec<Option<PriorValue>>, Infallible> {
-        let prior = |value: &Value| PriorValue {
-            version: value.version,
-            stand_in: value.stand_in.to_vec(),
-        };
+    fn values(&self, keys: &[StateKey], mode: DigestMode) -> Result<Vec<Option<PriorValue>>, Infallible> {
+        let prior = |value: &Value| value.to_prior(mode);
         Ok(keys.iter().map(|key| self.values.get(key).map(prior)).collect())
     }
 
@@ -78,7 +75,7 @@ impl StateView for KnownState {
 
 impl GovernedView for KnownState {
     fn whole_values(&self, keys: &[StateKey]) -> Result<Vec<Option<Vec<u8>>>, Infallible> {
-        let whole = |key| Some(self.values.get(key)?.whole.as_ref()?.to_vec());
+        let whole = |key| Some(self.values.get(key).filter(|value| value.is_whole)?.bytes.to_vec());
         Ok(keys.iter().map(whole).collect())
     }
 

@@ -1,5 +1,6 @@
 //! The audit, compared with the verifier's serial replay of the same archive.
 
+mod batches;
 mod linked;
 mod stages;
 mod verdicts;
@@ -40,18 +41,23 @@ impl Stored {
     }
 
     fn up_to(chain: &ExportedChain, certificate: &Certificate) -> Self {
+        Self::in_segments_of(4, chain, certificate)
+    }
+
+    fn in_segments_of(blocks: u64, chain: &ExportedChain, certificate: &Certificate) -> Self {
         let stored = Self {
             dir: tempfile::tempdir().unwrap(),
             genesis: chain.blocks[0].clone(),
             options: VerifyOptions::default(),
         };
+        let length = Some(SegmentLength::new(blocks).unwrap());
+        Archive::open_or_create(stored.backend(), stored.genesis.header().network, length).unwrap();
         stored.append(chain, certificate);
         stored
     }
 
     fn append(&self, chain: &ExportedChain, certificate: &Certificate) {
-        let length = SegmentLength::new(4).ok();
-        let archive = Archive::open_or_create(self.backend(), self.genesis.header().network, length).unwrap();
+        let archive = Archive::open(self.backend()).unwrap();
         let mut writer = ArchiveWriter::open(archive, self.dir.path()).unwrap();
         for recorded in &chain.recorded()[writer.next_height().get() as usize..] {
             writer.push(recorded).unwrap();
@@ -65,7 +71,7 @@ impl Stored {
         location.connect(|| unreachable!()).unwrap()
     }
 
-    /// A job that spills after a few rows.
+    /// A job that spills after a few rows, and whose batches have one or two blocks.
     fn job(&self) -> Job {
         let mut job = Job::new(self.backend(), self.genesis.clone(), self.options.clone()).unwrap();
         job.sort_bytes = 16 * 1024;
