@@ -185,6 +185,7 @@ impl Journal {
     }
 
     /// Like [`Self::append`]. Returns only the numbers.
+    #[expect(single_use_lifetimes, reason = "`impl Trait` cannot have an anonymous lifetime")]
     pub(crate) fn extend<'e>(&mut self, entries: impl Iterator<Item = AppendedEntry<'e>>) -> Vec<usize> {
         let (mut changed, mut encoded) = (Vec::new(), Vec::new());
         for entry in entries {

@@ -373,7 +373,7 @@ fn put_entries(
     index: Option<&mut OpenIndex>,
     entries: &[JournalEntry],
 ) -> Result<Hash, StoreError> {
-    let Some(OpenIndex { index, .. }) = index else {
+    let Some(index) = index.map(|open| &mut open.index) else {
         return Ok(Hash::ZERO);
     };
     index.append(&runs::put(
