@@ -1,11 +1,12 @@
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
+use rocksdb::WriteBatch;
 
 use super::*;
 use crate::storage::store::StoreOptions;
 use crate::storage::store::db::cursor::Cursor;
-use crate::storage::store::db::{Durability, OpenMode, bulk_read};
+use crate::storage::store::db::{Database, Durability, OpenMode, bulk_read};
 
 const FAMILY: Family = Family::State;
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -167,7 +168,7 @@ proptest! {
 fn a_snapshot_has_whole_blocks_while_the_overlay_is_drained() {
     let dir = tempfile::tempdir().unwrap();
     let database = open(dir.path(), 1 << 20);
-    std::thread::scope(|scope| {
+    thread::scope(|scope| {
         let writer = scope.spawn(|| {
             for block in 0..100_u8 {
                 write(
