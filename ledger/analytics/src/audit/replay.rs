@@ -27,6 +27,7 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
         plan: &plan,
         rows: sorter.finish().map_err(AuditError::Scratch)?.peekable(),
         reader: None,
+        has_failed: false,
     };
     let mut replayer = Replayer {
         job,
@@ -34,14 +35,13 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
         findings: Findings::new(job.options.max_findings),
     };
     let is_full = Cell::new(false);
-    let mut failure = None;
-    // Reading ends at the first error, because each further attempt could wait for storage that is down.
     let prepared = std::iter::from_fn(|| blocks.prepare_next(is_full.get()).transpose());
-    let prepared = prepared.map_while(|step| step.map_err(|error| failure = Some(error)).ok());
-    pipeline::run(prepared, Step::execute, |step| {
-        replayer.record(step).map(|()| is_full.set(replayer.findings.is_full()))
+    let execute = |step: Result<_, AuditError>| step.map(Step::execute);
+    pipeline::run(prepared, execute, |step| {
+        replayer
+            .record(step?)
+            .map(|()| is_full.set(replayer.findings.is_full()))
     })?;
-    failure.map_or(Ok(()), Err)?;
     let partial = Partial {
         balance,
         findings: replayer.findings.into_list(),
@@ -78,8 +78,9 @@ impl Inputs {
 struct Step<T> {
     height: Height,
     wrong_commitments: Vec<Finding>,
-    /// `None` if there is nothing to execute, or nothing to report.
-    execution: Option<T>,
+    /// `None` if there is nothing to execute, or nothing to report. An error in reading the block counts only if
+    /// the earlier blocks leave room for a finding, so that reading ahead does not change the result.
+    execution: Option<Result<T, AuditError>>,
 }
 
 /// All that is needed to execute a block.
@@ -101,7 +102,7 @@ impl Step<Execution> {
         Step {
             height: self.height,
             wrong_commitments: self.wrong_commitments,
-            execution: self.execution.and_then(execute),
+            execution: self.execution.and_then(|read| read.map(execute).transpose()),
         }
     }
 }
@@ -113,6 +114,8 @@ struct Blocks<'b> {
     rows: Peekable<SortedRows>,
     /// The segment of the block that was read last.
     reader: Option<SegmentReader>,
+    /// Reading ends at the first error, because each further attempt could wait for storage that is down.
+    has_failed: bool,
 }
 
 impl Blocks<'_> {
@@ -138,9 +141,10 @@ impl Blocks<'_> {
         let wrong_commitments = wrong
             .map(|(header, _)| wrong_results_chain(header, height).into())
             .collect();
-        let is_skipped = skips_execution || (facts.is_settled && inputs.state.seen.is_empty());
+        let is_skipped = skips_execution || self.has_failed || (facts.is_settled && inputs.state.seen.is_empty());
         let execution = (!is_skipped).then(|| self.read(height, &facts, inputs.state));
-        let execution = execution.transpose().map_err(|error| changed(error, height))?;
+        let execution = execution.map(|read| read.map_err(|error| changed(error, height)));
+        self.has_failed |= matches!(execution, Some(Err(_)));
         Ok(Some(Step {
             height,
             wrong_commitments,
@@ -182,7 +186,7 @@ struct Replayer<'r> {
 impl Replayer<'_> {
     fn record(&mut self, step: Step<String>) -> Result<(), AuditError> {
         self.findings.extend(step.wrong_commitments);
-        if let Some(detail) = step.execution.filter(|_| !self.findings.is_full()) {
+        if let Some(detail) = step.execution.filter(|_| !self.findings.is_full()).transpose()? {
             let header = self
                 .first_commitment(step.height)
                 .map_err(|error| changed(error, step.height))?;

@@ -16,14 +16,14 @@ use crate::generated::chain::ExportedChain;
 use crate::generated::names::ALICE;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fault {
+pub(super) enum Fault {
     SenderSignature,
     ProposerSignature,
     FalseOutcome,
 }
 
 /// A chain with a transaction in each block from 2 to 17, and with `faults` at their heights.
-fn chain_with(faults: &[(u64, Fault)]) -> ExportedChain {
+pub(super) fn chain_with(faults: &[(u64, Fault)]) -> ExportedChain {
     let mut chain = ExportedChain::new(2, |_| ());
     for height in 2..18 {
         let has = |fault| faults.contains(&(height, fault));

@@ -5,9 +5,12 @@ use std::num::NonZeroU16;
 
 use proptest::prelude::*;
 use quipu_analytics::audit::{AuditError, COORDINATOR, Job, Stage, read_packets};
+use quipu_archive::Archive;
+use quipu_crypto::id::Height;
 use quipu_ledger::policy::Policy;
 use quipu_ledger::verify::ChainAudit;
 
+use super::batches::{Fault, chain_with};
 use super::{Stored, random_chain};
 use crate::generated::chain::{ExportedChain, approve_request};
 use crate::generated::names::CAROL;
@@ -150,6 +153,25 @@ fn segments_that_are_exchanged_after_the_map_give_no_verdict() {
         }
     });
     assert!(matches!(result, Err(AuditError::Changed(_))), "{result:?}");
+}
+
+#[test]
+fn a_read_error_beyond_the_last_finding_does_not_replace_the_findings() {
+    let pool = rayon::ThreadPoolBuilder::new().num_threads(2).build().unwrap();
+    for max_findings in [1, 100] {
+        let mut stored = Stored::new(&mut chain_with(&[(2, Fault::FalseOutcome)]));
+        stored.options.max_findings = max_findings;
+        let (job, expected) = (job_of(&stored, 1), stored.audit().unwrap());
+        let segment = Archive::open(stored.backend()).unwrap().segment(Height(8)).unwrap();
+        let path = stored.dir.path().join(segment.name().to_string());
+        let damage = |stage, _: &mut Packets| {
+            if stage == Stage::Replay {
+                std::fs::write(&path, "damaged").unwrap();
+            }
+        };
+        let result = pool.install(|| run(&job, damage));
+        assert_eq!(result.ok(), (max_findings == 1).then_some(expected));
+    }
 }
 
 #[test]
