@@ -104,7 +104,7 @@ class Recorder:
     def meta(self):
         height = self.chain.last.header.height
         return {
-            b"format": be32(3),
+            b"format": be32(5),
             b"network": self.chain.last.header.network,
             b"executed": encode(v.Executed, self.chain.executed[height]),
             b"lattice": self.chain.state.accumulator(),
@@ -176,6 +176,7 @@ def check_store(vectors, recorder):
     for key, value in recorder.meta().items():
         same(stored["meta"][key], value, f"meta/{key.decode()}")
     check_journal(stored, recorder.chain.state.journal)
+    check_runs(vectors["journal_runs"], list(stored["journal"].values()))
     for height, vector in enumerate(vectors["blocks"]):
         header, signature, body = decode(v.TravellingBlock, bytes.fromhex(vector["block"]))
         same(stored["bodies"][be64(height)], body, "stored body")
@@ -193,6 +194,14 @@ def check_journal(stored, journal):
         own = leaves[256 * number : 256 * (number + 1)]
         record = piece.to_bytes(32, "little") + (v.merkle_root(own) if len(own) == 256 else v.ZERO)
         same(stored["pieces"][be64(number)], record, "family pieces")
+
+
+def check_runs(runs: list[list[str]], entries: list[bytes]) -> None:
+    """From store format 5 on, a record of `journal` has all entries from its index to that of the next record."""
+    starts = [int(key, 16) for key, _ in runs]
+    same(set(range(0, len(entries), 64)) - set(starts), set(), "multiples of 64 that start no run")
+    for (_, run), start, end in zip(runs, starts, [*starts[1:], len(entries)], strict=True):
+        same(bytes.fromhex(run), b"".join(entries[start:end]), f"run {start} of the state journal")
 
 
 def check_statements(vectors):

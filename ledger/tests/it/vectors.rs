@@ -532,6 +532,13 @@ fn records(store: &Store) -> Value {
     Value::Object(families.collect())
 }
 
+/// The records of `journal` as they are on disk. [`records`] has one for each entry, as store format 3 does.
+fn journal_runs(store: &Store) -> Value {
+    store.flush().unwrap();
+    let runs = raw::Raw::of(store.dir()).records(Family::Journal).into_iter();
+    runs.map(|(key, run)| json!([hex(key), hex(run)])).collect()
+}
+
 /// Bytes that postcard's own decoder takes, or nearly, and that must be refused.
 fn refused(blocks: &[Block]) -> Value {
     let header = blocks[2].header_bytes().to_vec();
@@ -580,6 +587,7 @@ fn the_vectors_are_what_the_code_makes() {
         "export": export(&blocks),
         "execution": execution(&blocks, &store),
         "store": records(&store),
+        "journal_runs": journal_runs(&store),
         "refused": refused(&blocks),
     });
     let made = serde_json::to_string_pretty(&vectors).unwrap() + "\n";
