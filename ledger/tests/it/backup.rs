@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_ledger::backup::{self, BackupError, BackupManifest, FileMismatch, MANIFEST_FILE, STORE_DIR};
+use quipu_ledger::export::ExportWriter;
 use quipu_ledger::store::Store;
+use quipu_ledger::transfer;
 use quipu_ledger::verify::{self, AuditFinding, FindingLocation, VerifyOptions};
 
 use crate::fixture::filled::{CERTIFIED, EXECUTED, Filled, TIP, fill};
@@ -84,6 +86,37 @@ fn a_sound_backup_says_what_it_holds_and_is_not_changed_by_looking() {
     let (name, path) = backup.file("CURRENT");
     let hash = Hash::of(Context::BackupFile, &[&fs::read(path).unwrap()]);
     assert_eq!(backup.manifest().files[&name].hash, hash);
+}
+
+#[test]
+fn neither_a_backup_nor_an_import_has_the_files_of_the_index() {
+    let has_index = |dir: PathBuf| {
+        ["journal.cache", "journal.index"]
+            .iter()
+            .any(|name| dir.join(name).exists())
+    };
+    let backup = Backup::new();
+    assert!(has_index(backup.dir.path().join("store")));
+    assert!(!has_index(backup.path().join(STORE_DIR)));
+
+    let mut export = ExportWriter::begin(Vec::new()).unwrap();
+    for block in &backup.filled.blocks {
+        export.put(block, None).unwrap();
+    }
+    let (export, dir, options) = (
+        export.end().unwrap(),
+        tempfile::tempdir().unwrap(),
+        VerifyOptions::default(),
+    );
+    let report = transfer::import(
+        (export.as_slice(), 0),
+        &backup.filled.genesis,
+        dir.path(),
+        options,
+        &mut |_| (),
+    );
+    assert_eq!(report.unwrap().findings, []);
+    assert!(!has_index(dir.path().join(STORE_DIR)));
 }
 
 #[test]

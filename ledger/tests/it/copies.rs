@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use fixture::filled::{EXECUTED, TIP};
-use fixture::raw::{Raw, copy_of, key, original, place, verify_at};
+use fixture::raw::{RETIRED, Raw, copy_of, key, original, place, verify_at};
 use fixture::*;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -180,7 +180,7 @@ fn what_is_no_store_is_an_error() {
     let raw = Raw::new();
     raw.put(Family::Meta, meta::FORMAT, &9_u32.to_be_bytes());
     let result = raw.verify_with(VerifyOptions::default());
-    assert!(matches!(result, Err(VerifyError::Format { found: 9, known: 3, .. })));
+    assert!(matches!(result, Err(VerifyError::Format { found: 9, known: 5, .. })));
     let raw = Raw::new();
     raw.delete(Family::Meta, meta::FORMAT);
     assert_eq!(raw.verify().findings[0].kind, "damaged_database");
@@ -202,10 +202,11 @@ fn flip(path: &Path, at: usize) {
 
 #[test]
 fn a_flipped_byte_in_a_table_is_named_by_height_or_key() {
-    let tables = files(original().0.path(), ".sst");
-    assert!(tables.len() >= Family::ALL.len());
-    for table in tables {
-        let copy = copy_of(original().0.path());
+    let old = Raw::in_format_3(original().0.path()).into_dir();
+    let tables = [old.path(), original().0.path()].map(|dir| files(dir, ".sst"));
+    assert!(tables[0].len() >= Family::ALL.len() && tables[1].len() >= Family::ALL.len() - RETIRED.len());
+    for table in tables.concat() {
+        let copy = copy_of(table.parent().unwrap());
         let path = copy.path().join(table.file_name().unwrap());
         // The first data block of the table.
         flip(&path, 20);

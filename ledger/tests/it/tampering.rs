@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use fixture::filled::{CERTIFIED, EXECUTED, SECOND_OPENING, TIP};
-use fixture::raw::{Raw, copy_of, key, original, place};
+use fixture::raw::{RETIRED, Raw, copy_of, key, original, place};
 use fixture::*;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
@@ -76,7 +76,12 @@ fn snapshot(dir: &Path) -> Vec<(std::ffi::OsString, u64, std::time::SystemTime)>
 fn the_store_has_every_kind_of_record() {
     let raw = Raw::new();
     for family in Family::ALL {
-        assert!(!raw.records(family).is_empty(), "{}", family.name());
+        assert_eq!(
+            raw.records(family).is_empty(),
+            RETIRED.contains(&family),
+            "{}",
+            family.name()
+        );
     }
     let outcomes: std::collections::BTreeSet<String> = raw
         .records(Family::Results)
@@ -349,6 +354,56 @@ fn an_added_derived_record_is_named() {
         raw.put(family, b"\x00", value);
         raw.finds("extra_record", &key(&format!("{}/\\x00", family.name())));
     }
+}
+
+#[test]
+fn the_journal_records_of_format_3_are_compared() {
+    let old = Raw::in_format_3(original().0.path()).into_dir();
+    assert_eq!(Raw::of(old.path()).verify().findings, []);
+    for family in [Family::Journal, Family::Places, Family::Pieces] {
+        let [changed, removed] = [(); 2].map(|()| Raw::of(old.path()));
+        let (key, mut value) = changed.records(family).pop().unwrap();
+        if RETIRED.contains(&family) {
+            let migrated = Raw::new();
+            migrated.put(family, &key, &value);
+            migrated.finds("extra_record", &place(family, &key));
+        }
+        value[0] ^= 1;
+        changed.put(family, &key, &value);
+        changed.finds("changed_record", &place(family, &key));
+        removed.delete(family, &key);
+        removed.finds("missing_record", &place(family, &key));
+    }
+}
+
+#[test]
+fn a_forged_run_of_the_journal_is_named() {
+    let entries = Raw::in_format_3(original().0.path()).records(Family::Journal);
+    let run = |from: usize, to: usize| Vec::from_iter(entries[from..to].iter().flat_map(|(_, entry)| entry.clone()));
+    // Replaces the runs of the first 128 entries.
+    let forged = |runs: &[(usize, Vec<u8>)]| {
+        let raw = Raw::new();
+        for (key, _) in &entries[..128] {
+            raw.delete(Family::Journal, key);
+        }
+        for (first, run) in runs {
+            raw.put(Family::Journal, &entries[*first].0, run);
+        }
+        raw
+    };
+    let split = |first| forged(&[(0, first), (10, run(10, 64)), (64, run(64, 128))]);
+    let at = |index: usize| place(Family::Journal, &entries[index].0);
+    assert_eq!(split(run(0, 10)).verify().findings, []);
+    split(run(0, 9)).finds("missing_record", &at(9));
+    split(run(0, 11)).finds("extra_record", &at(10));
+    split([run(0, 10), vec![0]].concat()).finds("changed_record", &at(10));
+    split(Vec::new()).finds("changed_record", &at(0));
+    // A reader looks for a run at each multiple of 64.
+    forged(&[(0, run(0, 128))]).finds("changed_record", &at(63));
+
+    let raw = split(run(0, 10));
+    raw.put(Family::Meta, meta::FORMAT, &3_u32.to_be_bytes());
+    raw.finds("changed_record", &at(0));
 }
 
 /// An expired transaction is in the index where its id was never there before: nothing else is asked while verifying.

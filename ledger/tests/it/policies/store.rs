@@ -140,7 +140,7 @@ fn a_chain_whose_membership_listed_the_system_namespace_stays_at_level_0() {
         let batch = Vec::from_iter(chain.blocks[1..].iter().cloned().map(LogChange::Append));
         follower.write_log(&batch, false).unwrap();
         for store in [&chain.store, &follower] {
-            assert_eq!((store.required_level(), format_of(store)), (None, 3));
+            assert_eq!((store.required_level(), format_of(store)), (None, 5));
         }
         let keys = records(&chain.store, Family::Meta)
             .into_iter()
@@ -159,7 +159,7 @@ fn the_required_level_follows_the_log() {
         let mut chain = StoredChain::new(kind);
         assert_eq!(chain.send(CAROL, chain.upgrade(1, 1)), NOT_PERMITTED);
         let store = chain.store.clone();
-        assert_eq!((store.required_level(), format_of(&store)), (None, 3));
+        assert_eq!((store.required_level(), format_of(&store)), (None, 5));
 
         let upgrade = chain.sign(CAROL, chain.upgrade(1, 2));
         let (block, from) = (chain.next_block(vec![upgrade]), Height(3));
@@ -167,12 +167,12 @@ fn the_required_level_follows_the_log() {
         store
             .write_log(&[append.clone(), LogChange::Truncate { from }], false)
             .unwrap();
-        assert_eq!((store.required_level(), format_of(&store)), (None, 3));
+        assert_eq!((store.required_level(), format_of(&store)), (None, 5));
         store.write_log(&[append], false).unwrap();
-        assert_eq!((store.required_level(), format_of(&store)), (required(1, from), 4));
+        assert_eq!((store.required_level(), format_of(&store)), (required(1, from), 6));
         assert_eq!(meta_record(&store, "level"), Some(vec![1, 1, 3]));
         store.write_log(&[LogChange::Truncate { from }], false).unwrap();
-        assert_eq!((store.required_level(), format_of(&store)), (None, 4));
+        assert_eq!((store.required_level(), format_of(&store)), (None, 6));
         assert_eq!(meta_record(&store, "level"), None);
 
         chain.write(block);

@@ -76,7 +76,7 @@ fn an_import_has_the_same_records_and_verifies() {
         let imported = Store::open_with(&data, &small()).unwrap();
         assert_eq!(
             (meta_record(&imported, "level"), format_of(&imported)),
-            (Some(vec![1, 1, 2]), 4)
+            (Some(vec![1, 1, 2]), 6)
         );
         for family in [Family::State, Family::History, Family::Transactions] {
             assert_eq!(records(&imported, family), records(&chain.store, family));
@@ -135,7 +135,7 @@ fn a_wrong_detail_computed_value_or_level_is_found() {
             raw.put(Family::History, &history_key, &[0, 0, 3, 22, 0, 0])
                 .put(Family::Transactions, &schema::detail_key(overdraft), b"not_owner")
                 .delete(Family::Meta, b"level")
-                .put(Family::Meta, b"format", &3_u32.to_be_bytes())
+                .put(Family::Meta, b"format", &5_u32.to_be_bytes())
                 .put(Family::Meta, b"computed_from", &height_key(Height(1)))
         });
         let findings = Vec::from_iter(chain.findings(copy.path()).iter().map(ToString::to_string));
@@ -198,7 +198,7 @@ fn a_store_from_a_snapshot_does_not_know_earlier_computed_records() {
         let store = chain.join(dir.path(), &snapshot);
         assert_eq!(
             (store.gap(), store.required_level(), format_of(&store)),
-            (None, source.required_level(), 4)
+            (None, source.required_level(), 6)
         );
         assert_eq!(meta_record(&store, "computed_from"), Some(height_key(from).to_vec()));
 
@@ -280,7 +280,7 @@ fn a_store_from_a_snapshot_before_the_upgrade_records_it_and_knows_everything() 
             store.required_level().map(|required| required.level),
             Some(Level::POLICIES)
         );
-        assert_eq!((format_of(&store), meta_record(&store, "computed_from")), (4, None));
+        assert_eq!((format_of(&store), meta_record(&store, "computed_from")), (6, None));
     });
 }
 
@@ -314,7 +314,7 @@ fn pruned_with_claim(chain: &StoredChain, upgrade: &Operation, height: Height) -
                 b"level",
                 &[1, UNKNOWN_LEVEL as u8, height.get().try_into().unwrap()],
             )
-            .put(Family::Meta, b"format", &4_u32.to_be_bytes())
+            .put(Family::Meta, b"format", &6_u32.to_be_bytes())
     })
 }
 
@@ -512,7 +512,7 @@ fn an_interrupted_restore_does_not_keep_the_level_of_an_unverified_state() {
     assert!(download.assemble(&own, &small(), ExecutionPool::none()).is_err());
     let store = Store::open_with(&staged, &small()).unwrap();
     assert_eq!(store.view().unwrap().height(), height);
-    assert_eq!((store.required_level(), format_of(&store)), (None, 3));
+    assert_eq!((store.required_level(), format_of(&store)), (None, 5));
 }
 
 #[test]

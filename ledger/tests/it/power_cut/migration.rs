@@ -23,9 +23,7 @@ use super::check::{self, Derived};
 use super::disk::{self, Cut, Disk, Image, Moment};
 use super::trace::{self, Event};
 use super::{images, runs};
-
-/// The column families that the migration empties.
-const RETIRED: [Family; 2] = [Family::Places, Family::Pieces];
+use crate::fixture::raw::RETIRED;
 
 /// This node was killed, so its last blocks are executed after the migration.
 #[test]
@@ -69,7 +67,9 @@ fn sweep(fixture: &str, folder: &str, [old, new]: [u32; 2]) {
     assert!(report.ok(), "{:?}", report.findings);
 
     let mut layouts = BTreeMap::new();
-    for (index, (moment, is_migrated)) in sample((0..).zip(&boundaries), 23) {
+    let numbered = Vec::from_iter((0..).zip(&boundaries));
+    let ends = numbered.first().into_iter().chain(numbered.last());
+    for &(index, (moment, is_migrated)) in sample(&numbered, 23).chain(ends) {
         let seed = first_seed().wrapping_mul(1_000_003).wrapping_add(index);
         for cut in [
             Cut::Killed,
@@ -199,6 +199,8 @@ impl Layout {
     fn read(dir: &Path) -> Self {
         let mut options = Options::default();
         options.set_max_file_opening_threads(1);
+        // Without this, RocksDB crashes in a read-only open of a store whose manifest tracks its WAL files.
+        options.set_track_and_verify_wals_in_manifest(true);
         let db = DB::open_cf_for_read_only(&options, dir, Family::ALL.map(Family::name), false).unwrap();
         let handle = |family: Family| db.cf_handle(family.name()).unwrap();
         let format = db.get_cf(handle(Family::Meta), meta::FORMAT).unwrap().unwrap();

@@ -152,28 +152,6 @@ fn a_copy_with_a_gap_is_verified_as_far_as_it_goes_and_says_what_is_open() {
         let found = report(copy.path());
         assert_eq!(found.findings.first().map(|first| first.kind), Some(kind), "{family:?}");
     }
-    // Execution believes the place of a key, so it must be that of the value: none lost, swapped or made up.
-    let places: Vec<_> = source()
-        .store
-        .records(Family::Places)
-        .unwrap()
-        .map(Result::unwrap)
-        .collect();
-    let (key, other) = (&*places[1].0, &*places[2].1);
-    for (key, place) in [
-        (key, None),
-        (key, Some(other)),
-        (b"\x01ab", Some(other)),
-        (b"\x7f", Some(other)),
-    ] {
-        let database = raw::Raw::of(&newcomer.data());
-        match place {
-            Some(place) => database.put(Family::Places, key, place),
-            None => database.delete(Family::Places, key),
-        };
-        let copy = database.into_dir();
-        assert_eq!(report(copy.path()).findings[0].kind, "changed_record", "{key:?}");
-    }
     // A body that the copy should have.
     let copy = raw::copy_of(&newcomer.data());
     let families = Family::ALL.map(Family::name);
@@ -183,6 +161,44 @@ fn a_copy_with_a_gap_is_verified_as_far_as_it_goes_and_says_what_is_open() {
         .unwrap();
     drop(database);
     assert_eq!(report(copy.path()).findings[0].kind, "truncated");
+}
+
+/// Such a copy cannot be replayed, and execution believes its journal.
+#[test]
+fn a_forged_journal_is_found_in_a_copy_with_a_gap() {
+    let newcomer = Newcomer::new();
+    drop(newcomer.join());
+    let found = |dir: &Path, family, key: &[u8], value: Option<&[u8]>| {
+        let database = raw::Raw::of(dir);
+        match value {
+            Some(value) => database.put(family, key, value),
+            None => database.delete(family, key),
+        };
+        report(database.into_dir().path()).findings[0].kind
+    };
+    let old = raw::Raw::in_format_3(&newcomer.data());
+    let (places, new) = (old.records(Family::Places), newcomer.data());
+    let old = old.into_dir();
+    assert_sound(old.path());
+
+    let (key, other) = (&*places[1].0, Some(&*places[2].1));
+    for (key, place, kind) in [
+        (key, None, "missing_record"),
+        (key, other, "changed_record"),
+        (b"\x01ab", other, "extra_record"),
+        (b"\x7f", other, "extra_record"),
+    ] {
+        assert_eq!(found(old.path(), Family::Places, key, place), kind, "{key:?}");
+    }
+    assert_eq!(found(&new, Family::Places, key, other), "extra_record");
+
+    for dir in [old.path(), &new] {
+        let (key, mut run) = raw::Raw::of(dir).records(Family::Journal).remove(0);
+        assert_eq!(found(dir, Family::Journal, &key, None), "damaged_database");
+        // The version in entry 0, which has been superseded. Only the root shows that change.
+        run[1] ^= 1;
+        assert_eq!(found(dir, Family::Journal, &key, Some(&run)), "changed_record");
+    }
 }
 
 #[test]

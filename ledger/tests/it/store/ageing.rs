@@ -107,8 +107,9 @@ fn an_uncompacted_store_is_read_and_then_compacted_with_few_open_files() {
     for (family, number, value, kind) in [
         (Family::Headers, 100, None, "truncated"),
         (Family::Bodies, 900, Some(b"extra"), "truncated"),
-        (Family::Journal, 100, None, "missing_record"),
-        (Family::Journal, 100, Some(b"other"), "changed_record"),
+        // Each block has a run of two entries, which starts at an odd index.
+        (Family::Journal, 101, None, "missing_record"),
+        (Family::Journal, 101, Some(b"other"), "changed_record"),
         (Family::Journal, 90_000, Some(b"extra"), "extra_record"),
     ] {
         let copy = copy_of(old.path());

@@ -8,6 +8,7 @@ use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{BlockCorruption, Executor, LogChange, RecordCorruption, Store, StoreError, schema};
 
 use super::{append, create, open};
+use crate::fixture::raw::{Raw, copy_of};
 use crate::fixture::{self, put};
 use crate::model::{self, BlockPlan, TransactionPlan};
 
@@ -187,8 +188,8 @@ fn a_damaged_tip_is_named_when_the_store_is_opened() {
     assert!(error.starts_with("block 0 is damaged"), "{error}");
 }
 
-/// What is found damaged when a key is overwritten whose record in `family` was replaced, or taken away.
-fn overwriting(format: u8, family: Family, record: Option<&[u8]>) -> Option<(&'static str, RecordCorruption)> {
+/// What is found damaged when a key is overwritten in the copy that `damaged` makes of a store.
+fn overwriting(format: u8, damaged: impl Fn(&Path) -> Raw) -> Option<(&'static str, RecordCorruption)> {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain_in(format);
     let store = create(dir.path(), &blocks[0]);
@@ -197,32 +198,53 @@ fn overwriting(format: u8, family: Family, record: Option<&[u8]>) -> Option<(&'s
     for block in &blocks[1..3] {
         executor.execute(block).unwrap();
     }
-    drop((executor, store));
-    let database = raw(dir.path());
-    let (family, key) = (database.cf_handle(family.name()).unwrap(), b"\x07defaultkey");
-    match record {
-        Some(record) => database.put_cf(family, key, record).unwrap(),
-        None => database.delete_cf(family, key).unwrap(),
-    }
-    drop(database);
+    store.flush().unwrap();
+    let copy = damaged(copy_of(dir.path()).path()).into_dir();
+    let expected = executor.execute(&blocks[3]).unwrap().executed;
 
-    match Executor::open(&open(dir.path())).unwrap().execute(&blocks[3]) {
-        Ok(_) => None,
-        Err(StoreError::DamagedRecord { family, error, .. }) => Some((family, error)),
+    match Executor::open(&open(copy.path())).and_then(|mut executor| executor.execute(&blocks[3])) {
+        Ok(block) => assert_eq!(block.executed, expected),
+        Err(StoreError::DamagedRecord { family, error, .. }) => return Some((family, error)),
         Err(other) => panic!("{other:?}"),
     }
+    None
 }
+
+const KEY: &[u8] = b"\x07defaultkey";
 
 #[test]
 fn a_key_whose_place_in_the_journal_is_lost_is_not_taken_as_new() {
     for format in [1, 2] {
-        let found = overwriting(format, Family::Places, None);
-        assert_eq!(found, Some(("places", RecordCorruption::Missing)), "format {format}");
+        let without = |open: fn(&Path) -> Raw, family, key: &[u8]| {
+            overwriting(format, |dir| {
+                let raw = open(dir);
+                assert!(!raw.get(family, key).is_empty());
+                raw.delete(family, key);
+                raw
+            })
+        };
+        // The migration reads only the journal.
+        assert_eq!(without(Raw::in_format_3, Family::Places, KEY), None);
+        let run = schema::index_key(1);
+        assert_eq!(
+            without(Raw::in_format_3, Family::Journal, &run),
+            Some(("journal", RecordCorruption::Missing))
+        );
+        // Without its last run, the journal has no gap, but the wrong root.
+        assert_eq!(
+            without(Raw::of, Family::Journal, &run),
+            Some(("meta", RecordCorruption::Dangling))
+        );
     }
 }
 
 #[test]
 fn from_format_2_on_a_value_is_overwritten_unread() {
-    let found = |format| overwriting(format, Family::State, Some(b"\xff")).map(|(family, _)| family);
+    let damaged = |dir: &Path| {
+        let raw = Raw::of(dir);
+        raw.put(Family::State, KEY, b"\xff");
+        raw
+    };
+    let found = |format| overwriting(format, damaged).map(|(family, _)| family);
     assert_eq!([1, 2].map(found), [Some("state"), None]);
 }

@@ -8,6 +8,7 @@ mod checkpoint;
 mod crash;
 mod damage;
 mod execution;
+mod index;
 mod log;
 mod opening;
 mod reads;

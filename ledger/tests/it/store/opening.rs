@@ -88,10 +88,10 @@ fn another_format_is_named_even_where_it_has_other_families() {
         let expected = OpenError::Format {
             dir: dir.path().to_owned(),
             found: 7,
-            known: 3,
+            known: 5,
         };
         assert_eq!(error, expected);
-        assert!(error.to_string().contains("format 7, this program reads format 3"));
+        assert!(error.to_string().contains("format 7, this program reads format 5"));
         let scratch = tempfile::tempdir().unwrap();
         assert_eq!(Store::open_read_only(dir.path(), scratch.path()).err(), Some(expected));
     }
