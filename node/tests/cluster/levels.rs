@@ -76,7 +76,7 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     for slot in &slots[..2] {
         assert_blocked(&governor, *slot, "node3").await;
     }
-    wait_for(admin[0], "/version", 200, r#""required_level":0,"store_format":3"#);
+    wait_for(admin[0], "/version", 200, r#""required_level":0,"store_format":5"#);
 
     let junk = vec![Operation::Put {
         namespace: system_namespace(),
@@ -132,7 +132,7 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     assert_eq!(client.detail(&refused, WAIT).await, Ok(Some(Detail::Malformed)));
     let highest = Level::HIGHEST.0;
     let version = &format!(
-        r#""chain_level":1,"engine":"raft","highest_level":{highest},"program":"quipu-node","required_level":1,"store_format":4"#
+        r#""chain_level":1,"engine":"raft","highest_level":{highest},"program":"quipu-node","required_level":1,"store_format":6"#
     );
     wait_for(admin[2], "/version", 200, version);
     wait_for(admin[2], "/metrics", 200, "\nquipu_chain_level 1\n");
@@ -172,7 +172,7 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     let levels = client.node_levels(slots[2], WAIT).await.unwrap().unwrap();
     assert_eq!((levels.chain, levels.highest), (Level::POLICIES, Level::HIGHEST));
     assert_fences(&endpoints[2], &node_key(&network, 0)).await;
-    wait_for(admin[2], "/version", 200, r#""store_format":4"#);
+    wait_for(admin[2], "/version", 200, r#""store_format":6"#);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -252,3 +252,20 @@ fn the_cpp_library_allocates_where_the_daemon_does() {
         assert_eq!(is_ours, option_env!("ROCKSDB_LIB_DIR").is_none(), "{symbol}");
     }
 }
+
+#[test]
+fn a_node_whose_index_outgrows_its_memory_warns_and_goes_on() {
+    const WARNING: &str = "outgrown `index.memory_mib`";
+    let mut network = Processes::make(1, |_| {}, |_| {});
+    let path = network.dir(0).join("node.toml");
+    let mut settings: toml::Table = std::fs::read_to_string(&path).unwrap().parse().unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for limit in [1, 0] {
+        settings.extend(format!("index.memory_mib = {limit}").parse::<toml::Table>().unwrap());
+        std::fs::write(&path, settings.to_string()).unwrap();
+        network.launch(0);
+        runtime.block_on(async { network.converged(&network.client()).await });
+        network.stop(0);
+        assert_eq!(network.logged(0).contains(WARNING), limit == 0);
+    }
+}

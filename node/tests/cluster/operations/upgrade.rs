@@ -1,7 +1,7 @@
 //! A store written by an incompatible version: the node refuses to start, loses no data, and tells the operator what to
 //! do.
 
-use quipu_ledger::store::schema::{FORMAT_VERSION, Family, UPGRADED_FORMAT_VERSION};
+use quipu_ledger::store::schema::{FORMAT_VERSION, Family, RUNS_FORMAT_VERSION, UPGRADED_RUNS_FORMAT_VERSION};
 
 use crate::processes::Processes;
 
@@ -23,7 +23,7 @@ fn a_store_of_another_format_is_refused_with_the_way_to_go_on() {
     };
     for (format, advice) in [
         (FORMAT_VERSION - 1, "docs/operating.md, \"Upgrading\""),
-        (UPGRADED_FORMAT_VERSION + 1, "later version"),
+        (UPGRADED_RUNS_FORMAT_VERSION + 1, "later version"),
     ] {
         write(format);
         let said = network.refused(0);
@@ -32,7 +32,7 @@ fn a_store_of_another_format_is_refused_with_the_way_to_go_on() {
             "{said}"
         );
     }
-    write(FORMAT_VERSION);
+    write(RUNS_FORMAT_VERSION);
     network.launch(0);
     runtime.block_on(async {
         let client = network.client();
