@@ -1,7 +1,7 @@
 //! A generated chain that makes the leaves of the key index split and merge, and the requests that read it back.
 
 use quipu_client::protocol::{Consistency, RequestBody};
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::export::ExportWriter;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::proof::StateQuery;
@@ -54,8 +54,8 @@ impl Workload {
         let chain = ExportedChain::new(format, |membership| {
             let two = fixture::membership(2);
             (membership.nodes, membership.next_slot) = (two.nodes, two.next_slot);
-            for node in &mut membership.nodes {
-                node.address = free_address();
+            for (node, number) in membership.nodes.iter_mut().zip(1..) {
+                (node.address, node.incarnation) = (free_address(), Incarnation([number; 16]));
             }
             membership.parameters.state_proofs = state_proofs;
         });
