@@ -152,9 +152,9 @@ const LAYERS: &[Layers] = &[
         source: "ledger/src",
         parent: &["storage", "store"],
         order: &[
-            "ingest checkpoint",
+            "ingest checkpoint migrate",
             "state",
-            "replay",
+            "journal",
             "log+level",
             "archived",
             "db",
