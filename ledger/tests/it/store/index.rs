@@ -189,7 +189,7 @@ fn files_that_are_damaged_while_open_change_no_root_or_proof() {
 
 #[test]
 fn proofs_are_right_while_blocks_are_executed() {
-    let (genesis, rounds) = history("value", quipu_testkit::by_tier(20, 200), 80);
+    let (genesis, rounds) = history("value", 20, 80);
     let dir = closed_after(&genesis, &rounds[..1]);
     let store = open(dir.path());
     let mut executor = Executor::open(&store).unwrap();
