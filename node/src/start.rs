@@ -314,7 +314,10 @@ async fn start_and_serve(
         () = &mut stop => return Ok(ExitReason::Stopped),
     };
     let workers = ExecutionPool::new(prepared.config.execution.threads).map_err(from_store)?;
-    let executor = Executor::open_with(&store, workers).map_err(from_store)?;
+    let executor = tokio::select! {
+        executor = open_executor(store.clone(), workers) => executor.map_err(store_error)?,
+        () = &mut stop => return Ok(ExitReason::Stopped),
+    };
     let clock = MonotonicClock::start();
     let options = load::LoadOptions {
         node: &node_identity.node,
@@ -355,6 +358,16 @@ async fn start_and_serve(
         store.close().map_err(|error| store_error(error.to_string()))?;
     }
     result
+}
+
+/// Building the key index can take minutes, so this uses a thread for which a stopping runtime does not wait.
+async fn open_executor(store: Store, workers: ExecutionPool) -> Result<Executor, String> {
+    let (sender, opened) = tokio::sync::oneshot::channel();
+    components::spawn("open-executor", move || {
+        drop(sender.send(Executor::open_with(&store, workers)))
+    });
+    let opened = opened.await.map_err(|_| "opening the executor panicked; see the log")?;
+    opened.map_err(|error| error.to_string())
 }
 
 /// Rewrites block 0 if the stored copy is corrupt. It is derived from the genesis file, so no peer is needed.

@@ -548,7 +548,7 @@ fn spawn_essential(name: &'static str, events: &Sender<LoopEvent>, work: impl Fn
 }
 
 /// Spawns a named thread, and exits the process if that fails.
-fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
+pub(super) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
     if let Err(error) = thread::Builder::new().name(name.to_owned()).spawn(work) {
         tracing::error!(name, %error, "cannot start a thread; exiting");
         crate::telemetry::logging::flush();

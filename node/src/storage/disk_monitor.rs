@@ -121,8 +121,12 @@ pub fn space_for_copy(store: &Store, dir: &Path, in_memory: u64) -> io::Result<D
     let mut needed = in_memory;
     if fs::metadata(dir)?.dev() != fs::metadata(store.dir())?.dev() {
         for entry in fs::read_dir(store.dir())? {
+            let entry = entry?;
+            if Store::is_index_file(entry.file_name()) {
+                continue;
+            }
             // A table may be deleted while the directory is being listed. It is then not copied either.
-            needed = needed.saturating_add(entry?.metadata().map_or(0, |file| file.len()));
+            needed = needed.saturating_add(entry.metadata().map_or(0, |file| file.len()));
         }
     }
     Ok(DiskSpace { free, needed })

@@ -13,6 +13,7 @@ mod key_tree;
 mod leaf;
 pub(crate) mod runs;
 
+use std::ffi::OsStr;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,6 +24,7 @@ use self::checkpoint::Checkpointer;
 pub(crate) use self::index::{IndexedEntry, JournalIndex};
 use super::schema::{Family, meta};
 use super::{ReadView, RecordCorruption, Store, StoreError, corrupt_record};
+use crate::encoding::limits::MAX_ENTRY_BYTES;
 
 /// Why the index could not answer.
 #[derive(Debug)]
@@ -98,6 +100,12 @@ impl Store {
         self.0.index.memory_limit.store(bytes, Ordering::Relaxed);
     }
 
+    /// Whether a file of a store's directory belongs to the key index. No backup has those files.
+    #[must_use]
+    pub fn is_index_file(name: impl AsRef<OsStr>) -> bool {
+        checkpoint::FILES.iter().any(|file| name.as_ref() == *file)
+    }
+
     pub(crate) fn index_memory(&self) -> usize {
         self.0.index.memory_limit.load(Ordering::Relaxed)
     }
@@ -115,8 +123,11 @@ impl Store {
             Err(IndexError::Damaged) => tracing::warn!("the index of the state journal is damaged; building it again"),
             other => return Ok(other?),
         }
+        // After a failed write, the checkpoint is what lets the next start be quick.
+        self.check_writable()?;
         *open = None;
-        Ok(read(&open.insert(self.build_index()?).index)?)
+        let built = self.build_index().map_err(|error| self.poison(error))?;
+        Ok(read(&open.insert(built).index)?)
     }
 
     pub(super) fn lock_index(&self) -> Result<MappedRwLockWriteGuard<'_, OpenIndex>, StoreError> {
@@ -149,6 +160,7 @@ impl Store {
         if let Some(open) = open {
             return Ok(open);
         }
+        self.check_writable()?;
         let saved = self
             .keeps_index()
             .then(|| checkpoint::read(self.dir(), self.index_memory()));
@@ -201,15 +213,17 @@ impl Store {
     }
 }
 
-/// Fails if caching the entries in `from..to` would fill the disk, judging by a sample of them.
+/// Fails if caching the entries in `from..to` would fill the disk, or nearly so.
 fn check_space(view: &ReadView<'_>, from: u64, to: u64) -> Result<(), StoreError> {
-    const ONE_IN: u16 = 10_001;
-    let mut needed = 0_u64;
-    for index in (from..to).step_by(ONE_IN.into()).skip(1) {
-        let bytes = cache::record_bytes(view.entry(index)?.encode().len());
-        needed = needed.saturating_add(widen(bytes).saturating_mul(ONE_IN.into()));
-    }
     let free = view.store().free_space()?;
+    let with_margin = |length: usize| widen(cache::record_bytes(length.saturating_add(length / 8)));
+    if to.saturating_sub(from).saturating_mul(with_margin(MAX_ENTRY_BYTES)) <= free {
+        return Ok(());
+    }
+    let sizes = view
+        .journal_entries(from)?
+        .map(|record| Ok(with_margin(record?.1.len())));
+    let needed = sizes.sum::<Result<u64, StoreError>>()?;
     if needed <= free {
         return Ok(());
     }

@@ -28,11 +28,13 @@ use crate::storage::store::db::Database;
 const CACHE_FILE: &str = "journal.cache";
 const CHECKPOINT_FILE: &str = "journal.index";
 const UNFINISHED_FILE: &str = "journal.index.new";
+/// In the order of their removal.
+pub(super) const FILES: [&str; 3] = [CHECKPOINT_FILE, UNFINISHED_FILE, CACHE_FILE];
 /// The layout of both files. With any other, the index is built again.
 const VERSION: u8 = 1;
 /// The fewest entries between two checkpoints. After a crash, the entries since the last one are indexed again.
 const MIN_INTERVAL: usize = 500_000;
-/// The same for each leaf, which bounds the bytes of checkpoints for an entry.
+/// The same for each leaf. Each subtree adds one entry. That bounds the bytes of checkpoints for an entry.
 const INTERVAL_PER_LEAF: usize = MAX_SLOTS / 8;
 const BUFFER_BYTES: usize = 256 * 1024;
 
@@ -69,6 +71,7 @@ impl Checkpointer {
             .leaves()
             .len()
             .saturating_mul(INTERVAL_PER_LEAF)
+            .saturating_add(index.trees.subtrees().len())
             .max(MIN_INTERVAL);
         index.trees.size().saturating_sub(self.saved) >= widen(interval)
             && self.thread.as_ref().is_none_or(JoinHandle::is_finished)
@@ -190,7 +193,7 @@ pub(super) fn create(dir: &Path, memory_limit: usize) -> Result<JournalIndex, St
 }
 
 pub(super) fn remove_files(dir: &Path) -> Result<(), StoreError> {
-    let paths = [CHECKPOINT_FILE, UNFINISHED_FILE, CACHE_FILE].map(|name| dir.join(name));
+    let paths = FILES.map(|name| dir.join(name));
     paths.iter().try_for_each(|path| match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(write_error(path, &error)),
         _ => Ok(()),

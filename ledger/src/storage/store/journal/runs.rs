@@ -135,8 +135,16 @@ pub(crate) const fn run_before(index: u64) -> [u8; 8] {
 impl ReadView<'_> {
     /// The journal entry at `index`.
     pub(crate) fn entry(&self, index: u64) -> Result<JournalEntry, StoreError> {
-        let bytes = self.entries(index, index.saturating_add(1))?.pop().unwrap_or_default();
-        decoded(Family::Journal, &schema::index_key(index), JournalEntry::decode(&bytes))
+        let decode = |bytes: &[u8]| decoded(Family::Journal, &schema::index_key(index), JournalEntry::decode(bytes));
+        // Most runs are full or have one entry, and two lookups cost less than a scan.
+        for key in [run_before(index), schema::index_key(index)] {
+            if let Some(run) = self.get_raw(Family::Journal, &key)?
+                && let Some((_, bytes)) = entries_of(u64::from_be_bytes(key), &run).find(|(at, _)| *at == index)
+            {
+                return decode(bytes);
+            }
+        }
+        decode(&self.entries(index, index.saturating_add(1))?.pop().unwrap_or_default())
     }
 
     /// The encoded journal entries with indexes in `from..to`.
@@ -159,7 +167,9 @@ impl ReadView<'_> {
             let wanted = entries_of(first, run).skip_while(|(index, _)| *index < next);
             entries.extend((next..to).zip(wanted).map(|(_, (_, entry))| entry.to_vec()));
             next = from.saturating_add(widen(entries.len()));
-            runs.next();
+            if next < to {
+                runs.next();
+            }
         }
         Ok(entries)
     }

@@ -5,9 +5,10 @@
 use std::borrow::Borrow;
 use std::ops::Bound;
 
+use crate::proofs::journal::Subtree;
 use crate::storage::store::db::cursor::Cursor;
 use crate::storage::store::db::{bulk_read, read_error};
-use crate::storage::store::journal::{JournalIndex, runs};
+use crate::storage::store::journal::{IndexedEntry, JournalIndex, runs};
 use crate::storage::store::schema::{self, Family};
 use crate::storage::store::{ReadView, Store, StoreError};
 
@@ -57,17 +58,25 @@ impl<'s> RawRecords<'s> {
 
     /// The records of `places` or of `pieces`.
     pub(crate) fn derived(family: Family, index: impl Borrow<JournalIndex> + Send + Sync + 's) -> Self {
-        let trees = index.borrow().trees();
+        let subtrees = index.borrow().trees().subtrees().to_vec();
+        Self::derived_by(family, subtrees, move |end| Ok(index.borrow().last_within(end)?))
+    }
+
+    fn derived_by(
+        family: Family,
+        subtrees: Vec<Subtree>,
+        last_within: impl Fn(Bound<&[u8]>) -> Result<IndexedEntry, StoreError> + Send + Sync + 's,
+    ) -> Self {
         if family == Family::Pieces {
-            let subtrees = (0..).zip(trees.subtrees().to_vec());
+            let subtrees = (0..).zip(subtrees);
             let records =
                 subtrees.map(|(number, subtree)| Ok((schema::index_key(number).into(), subtree.to_bytes().into())));
             return Self(Box::new(records));
         }
-        let mut next = (trees.size() > 0).then(Vec::new);
+        let mut next = (!subtrees.is_empty()).then(Vec::new);
         Self(Box::new(std::iter::from_fn(move || {
-            let found = index.borrow().last_within(Bound::Included(&next.take()?));
-            Some(found.map_err(StoreError::from).map(|found| {
+            let found = last_within(Bound::Included(&next.take()?));
+            Some(found.map(|found| {
                 next = found.entry.link.next.as_ref().map(|next| next.as_bytes().to_vec());
                 (
                     found.key().into(),
@@ -109,6 +118,16 @@ impl Store {
     /// # Errors
     /// If the database fails.
     pub fn records(&self, family: Family) -> Result<RawRecords<'_>, StoreError> {
+        // A verifier executes no block while it reads records, so it needs no second index.
+        if matches!(family, Family::Places | Family::Pieces)
+            && self.0.database.is_scratch()
+            && self.view()?.journal_size()? > 0
+        {
+            let subtrees = self.read_index(|index| Ok(index.trees().subtrees().to_vec()))?;
+            return Ok(RawRecords::derived_by(family, subtrees, |end| {
+                self.read_index(|index| index.last_within(end))
+            }));
+        }
         RawRecords::new(self, family, &[], |family| self.0.database.iterate(family))
     }
 }
