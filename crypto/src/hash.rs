@@ -208,8 +208,29 @@ impl Context {
 }
 
 /// A BLAKE3-256 hash. Text form: 64 lower-case hex digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Hash([u8; HASH_LENGTH]);
+
+impl Ord for Hash {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        compare(&self.0, &other.0)
+    }
+}
+
+impl PartialOrd for Hash {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// The usual order of bytes. Random ones differ in their first word, which saves a call of `memcmp`.
+#[inline]
+pub(crate) fn compare(left: &[u8; 32], right: &[u8; 32]) -> std::cmp::Ordering {
+    let first_word = |bytes: &[u8; 32]| bytes.first_chunk().copied().map(u64::from_be_bytes);
+    first_word(left).cmp(&first_word(right)).then_with(|| left.cmp(right))
+}
 
 impl Hash {
     /// The all-zero hash, a placeholder for "none", such as the parent of block 0.

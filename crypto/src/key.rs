@@ -119,9 +119,23 @@ impl fmt::Debug for SecretKey {
 /// An Ed25519 public key, not yet validated. Text form: 64 lower-case hex digits.
 ///
 /// It can hold any 32 bytes. If they are not a curve point, every signature fails to verify under the key.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PublicKey([u8; KEY_LENGTH]);
+
+impl Ord for PublicKey {
+    #[inline]
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        crate::hash::compare(&self.0, &other.0)
+    }
+}
+
+impl PartialOrd for PublicKey {
+    #[inline]
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl PublicKey {
     /// Wraps raw key bytes without validating them.

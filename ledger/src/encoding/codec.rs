@@ -61,9 +61,31 @@ pub fn encode_sized<T: Serialize + ?Sized>(value: &T, length: usize) -> Vec<u8> 
 
 /// Like [`encode`], but appends to `buffer`.
 pub(crate) fn encode_into<T: Serialize + ?Sized>(value: &T, buffer: &mut Vec<u8>) {
-    match postcard::to_extend(value, std::mem::take(buffer)) {
-        Ok(bytes) => *buffer = bytes,
-        Err(error) => unreachable!("postcard encodes every type of the ledger: {error}"),
+    if let Err(error) = postcard::serialize_with_flavor(value, Appender(buffer)) {
+        unreachable!("postcard encodes every type of the ledger: {error}");
+    }
+}
+
+/// A postcard output that appends to a vector. That of `postcard::to_extend` copies byte by byte.
+struct Appender<'b>(&'b mut Vec<u8>);
+
+impl Flavor for Appender<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(data);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
     }
 }
 

@@ -47,7 +47,7 @@ impl Capacity {
 pub struct Quotas<K> {
     limit: Capacity,
     used: Capacity,
-    by_sender: HashMap<K, Capacity>,
+    by_sender: HashMap<K, Capacity, ahash::RandomState>,
 }
 
 impl<K: Copy + Eq + Hash> Quotas<K> {
@@ -57,7 +57,7 @@ impl<K: Copy + Eq + Hash> Quotas<K> {
         Self {
             limit,
             used: Capacity::default(),
-            by_sender: HashMap::new(),
+            by_sender: HashMap::default(),
         }
     }
 
@@ -109,7 +109,7 @@ struct SubQueue<T> {
 #[derive(Debug)]
 pub struct FairQueue<K, T> {
     quotas: Quotas<K>,
-    sub_queues: HashMap<K, SubQueue<T>>,
+    sub_queues: HashMap<K, SubQueue<T>, ahash::RandomState>,
     /// The senders that have queued items, in the order in which they are served.
     schedule: VecDeque<K>,
 }
@@ -120,7 +120,7 @@ impl<K: Copy + Eq + Hash, T> FairQueue<K, T> {
     pub fn new(limit: Capacity) -> Self {
         Self {
             quotas: Quotas::new(limit),
-            sub_queues: HashMap::new(),
+            sub_queues: HashMap::default(),
             schedule: VecDeque::new(),
         }
     }

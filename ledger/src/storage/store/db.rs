@@ -219,6 +219,11 @@ impl Database {
             Some(value) => decode(key, value.as_deref()),
             None => {
                 let value = stored.next().expect("there is a result for each key");
+                let value = match value {
+                    // That read ignored evictions.
+                    Ok(Some(_)) if family == Family::Recent => self.db.get_pinned_cf(self.family(family)?, key),
+                    value => value,
+                };
                 decode(key, value.map_err(|error| read_error(family, error))?.as_deref())
             }
         });
@@ -259,6 +264,11 @@ impl Database {
     /// insertion: Qureshi et al., ISCA 2007).
     fn scattered_read(&self, family: Family) -> ReadOptions {
         let mut options = ReadOptions::default();
+        #[expect(
+            deprecated,
+            reason = "otherwise a multi-get skips the Bloom filter of a memtable with a range deletion"
+        )]
+        options.set_ignore_range_deletions(family == Family::Recent);
         if family == Family::State {
             options.fill_cache(
                 self.cache_sampler.fetch_add(GOLDEN_STEP, Ordering::Relaxed) < u32::MAX / CACHE_ONE_READ_IN,

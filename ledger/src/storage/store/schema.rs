@@ -334,7 +334,7 @@ pub fn decode_results_record(bytes: &[u8]) -> Result<ResultsRecord, DecodeError>
 /// big-endian), key. The length keeps the histories of `a` and `ab` apart.
 #[must_use]
 pub fn history_prefix(key: &StateKey) -> Vec<u8> {
-    let name = key.namespace().as_bytes();
+    let (name, _) = key.parts();
     let length = u16::try_from(key.key().len()).unwrap_or(u16::MAX);
     let mut bytes = Vec::with_capacity(key.as_bytes().len().saturating_add(14));
     bytes.push(u8::try_from(name.len()).unwrap_or(u8::MAX));

@@ -94,7 +94,11 @@ pub(crate) fn families(options: &StoreOptions) -> Vec<ColumnFamilyDescriptor> {
 }
 
 fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
-    let mut settings = Options::default();
+    // A drain inserts in key order. With this, each insert searches the memtable from the previous one, not from its top.
+    let from_previous = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.0";
+    let mut settings = Options::default()
+        .get_options_from_string(from_previous)
+        .expect("RocksDB knows this option");
     let mut table = table(family, cache);
     // An automatic compaction that meets a corrupt table stops all writes. `compactor` and `migrate` check first.
     settings.set_disable_auto_compactions(is_log(family) || matches!(family, Family::Places | Family::Pieces));

@@ -40,11 +40,19 @@ pub(super) fn offset(&[a, b, c, d, e, ..]: &Slot) -> u64 {
 pub(super) fn guess(first_key: &[u8], slots: &[Slot], key: &[u8]) -> usize {
     // The result of the last comparison holds for the following keys as long as they share more than `depth` bytes.
     let (mut found, mut is_passed, mut depth) = (0, true, common_prefix(first_key, key));
+    // `key` is known to share this many bytes with the key at hand.
+    let mut matched = depth;
     for (&[.., f, g, h, i, j], next) in slots.iter().zip(1..) {
         let shared = usize::from(u16::from_le_bytes([f, g]));
         if shared <= depth {
             let (ours, theirs) = (window(key, shared), u32::from_be_bytes([h, i, j, 0]));
             let equal_bytes = usize::try_from((ours ^ theirs).leading_zeros() / 8).unwrap_or(0);
+            if shared <= matched {
+                if ours < theirs {
+                    break;
+                }
+                matched = shared.saturating_add(equal_bytes.min(3));
+            }
             (is_passed, depth) = match ours.cmp(&theirs) {
                 Ordering::Greater => (true, shared.saturating_add(equal_bytes)),
                 Ordering::Equal if key.len() > shared => (true, usize::MAX),

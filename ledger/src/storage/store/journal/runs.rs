@@ -77,24 +77,32 @@ impl<'e> EntryRef<'e> {
 pub(crate) fn put<'b>(
     records: &mut BlockRecords,
     from: u64,
-    entries: &[JournalEntry],
+    entries: &'b [JournalEntry],
     buffer: &'b mut Vec<u8>,
 ) -> Vec<EntryRef<'b>> {
     buffer.clear();
     buffer.reserve(entries.len().saturating_mul(160));
     let (mut first, mut start, end) = (from, 0, from.saturating_add(widen(entries.len())));
+    let mut lengths = Vec::with_capacity(entries.len());
     for (entry, next) in entries.iter().zip(from.saturating_add(1)..) {
+        let before = buffer.len();
         codec::encode_into(entry, buffer);
+        lengths.push(buffer.len().saturating_sub(before));
         if next == end || next.is_multiple_of(RUN_ENTRIES) {
             records.put(Family::Journal, &schema::index_key(first), buffer.get(start..));
             (first, start) = (next, buffer.len());
         }
     }
     let mut rest = buffer.as_slice();
-    let encoded = entries.iter().map(|_| {
-        let entry = EntryRef::parse(rest).expect("it was just encoded");
-        rest = rest.split_at(entry.bytes.len()).1;
-        entry
+    let encoded = entries.iter().zip(lengths).map(|(entry, length)| EntryRef {
+        key: entry.key.as_ref().map(StateKey::as_bytes),
+        version: entry.link.version,
+        value: entry.link.value,
+        next: entry.link.next.as_ref().map(StateKey::as_bytes),
+        since: entry.link.since,
+        height: entry.height,
+        supersedes: entry.supersedes,
+        bytes: rest.split_off(..length).expect("it was just encoded"),
     });
     encoded.collect()
 }

@@ -322,19 +322,21 @@ fn execution_error(error: ExecuteError<StoreError>, height: Height) -> StoreErro
 
 /// Writes a block's state changes.
 fn put_state(derived: &mut DerivedWriter, changes: &[KeyChange<'_>]) {
-    for change in changes
-        .iter()
-        .filter(|change| change.before.is_some() || change.after.is_some())
-    {
-        let value = change.after.map(schema::encode_state_value);
-        derived
-            .block
-            .put(Family::State, change.key.as_bytes(), value.as_deref());
+    let mut value = Vec::new();
+    for change in changes {
+        if let Some(stored) = &change.after {
+            value.clear();
+            codec::encode_into(stored, &mut value);
+            derived.block.put(Family::State, change.key.as_bytes(), Some(&value));
+        } else if change.before.is_some() {
+            derived.block.put(Family::State, change.key.as_bytes(), None);
+        }
     }
 }
 
 /// Writes the history of the keys that a block's operations wrote.
 fn put_history(derived: &mut DerivedWriter, height: Height, changes: &[KeyChange<'_>]) {
+    let mut value = Vec::new();
     for change in changes {
         for &KeyWrite {
             position,
@@ -343,11 +345,9 @@ fn put_history(derived: &mut DerivedWriter, height: Height, changes: &[KeyChange
         } in &change.written
         {
             let key = schema::history_key(&change.key, Version { height, position });
-            derived.put_write_only(
-                Family::History,
-                &key,
-                &codec::encode(&HistoryRecord { deleted, operation }),
-            );
+            value.clear();
+            codec::encode_into(&HistoryRecord { deleted, operation }, &mut value);
+            derived.put_write_only(Family::History, &key, &value);
         }
     }
 }

@@ -4,6 +4,7 @@
 //! key's own, with the prior value's hash, or else that of the key's predecessor. So a put does not read `state`, and
 //! relies on `state` and the journal agreeing on every key.
 
+use std::collections::VecDeque;
 use std::ops::Bound::{self, Excluded, Included};
 
 use parking_lot::Mutex;
@@ -40,17 +41,20 @@ impl<'d> PreState<'d> {
 
     /// The entries that the block at `height` appends to the journal.
     pub(crate) fn journal_entries(
-        mut self,
+        self,
         height: Height,
         changes: &[KeyChange<'_>],
     ) -> Result<Vec<JournalEntry>, StoreError> {
         if !self.has_journal {
             return Ok(Vec::new());
         }
-        self.read_entries
-            .get_mut()
-            .sort_by(|left, right| left.key().cmp(right.key()));
-        let entries = journal::entries_for_block(&mut self, height, changes)?;
+        let mut read = self.read_entries.into_inner();
+        read.sort_by(|left, right| left.key().cmp(right.key()));
+        let mut active = ReadEntries {
+            store: self.store,
+            unused: read.into(),
+        };
+        let entries = journal::entries_for_block(&mut active, height, changes)?;
         // A link that does not point upwards means that `state` has lost a key which the journal has. Report that now,
         // or the journal would diverge from other nodes' with no clue why.
         let mut links = entries
@@ -64,23 +68,6 @@ impl<'d> PreState<'d> {
             )),
             None => Ok(entries),
         }
-    }
-
-    /// The last key within `end`, and its active entry. `read_entries` must be sorted.
-    fn last_within(&mut self, end: Bound<&[u8]>) -> Result<(Option<StateKey>, ActiveEntry), StoreError> {
-        let read = self.read_entries.get_mut();
-        let (within, _) = read.split_at(read.partition_point(|entry| entry.is_within(end)));
-        let IndexedEntry { index, entry } = match within.last().filter(|entry| entry.is_last_within(end)) {
-            Some(entry) => entry.clone(),
-            None => self.store.read_index(|index| index.last_within(end))?,
-        };
-        Ok((
-            entry.key,
-            ActiveEntry {
-                index,
-                link: entry.link,
-            },
-        ))
     }
 
     /// Looks up `keys` and maps each result with `decode`, in the order of `keys`.
@@ -99,7 +86,10 @@ impl<'d> PreState<'d> {
 
     fn read_from_journal(&self, keys: &[StateKey]) -> Result<Vec<Option<PriorValue>>, StoreError> {
         self.store.read_index(|index| {
-            let (mut values, mut entries) = (Vec::with_capacity(keys.len()), Vec::<IndexedEntry>::new());
+            let (mut values, mut entries) = (
+                Vec::with_capacity(keys.len()),
+                Vec::<IndexedEntry>::with_capacity(keys.len()),
+            );
             for key in keys.iter().map(StateKey::as_bytes) {
                 if !entries.last().is_some_and(|last| last.is_last_within(Included(key))) {
                     entries.push(index.last_within(Included(key))?);
@@ -164,13 +154,39 @@ impl StateView for PreState<'_> {
     }
 }
 
-impl ActiveEntries for PreState<'_> {
+/// Hands out the entries that were read for prior values, and reads any others. Keys are asked for in ascending order.
+struct ReadEntries<'s> {
+    store: &'s Store,
+    /// In key order.
+    unused: VecDeque<IndexedEntry>,
+}
+
+impl ReadEntries<'_> {
+    /// The last key within `end`, and its active entry. `passed` gets the unused entries below it.
+    fn take(
+        &mut self,
+        end: Bound<&[u8]>,
+        mut passed: impl FnMut(IndexedEntry),
+    ) -> Result<(Option<StateKey>, ActiveEntry), StoreError> {
+        let IndexedEntry { index, entry } = loop {
+            match self.unused.pop_front_if(|entry| entry.is_within(end)) {
+                Some(entry) if entry.is_last_within(end) => break entry,
+                Some(entry) => passed(entry),
+                None => break self.store.read_index(|index| index.last_within(end))?,
+            }
+        };
+        let link = entry.link;
+        Ok((entry.key, ActiveEntry { index, link }))
+    }
+}
+
+impl ActiveEntries for ReadEntries<'_> {
     type Error = StoreError;
 
     fn places(&mut self, keys: &[&StateKey]) -> Result<Vec<Option<ActiveEntry>>, StoreError> {
-        let entries = keys
-            .iter()
-            .map(|key| match self.last_within(Included(key.as_bytes()))? {
+        let mut passed = Vec::new();
+        let entries = keys.iter().map(
+            |key| match self.take(Included(key.as_bytes()), |entry| passed.push(entry))? {
                 (Some(found), entry) if found == **key => Ok(Some(entry)),
                 // Treating the key as new would make this node's journal diverge.
                 _ => Err(corrupt_record(
@@ -178,11 +194,15 @@ impl ActiveEntries for PreState<'_> {
                     key.as_bytes(),
                     RecordCorruption::Dangling,
                 )),
-            });
-        entries.collect()
+            },
+        );
+        let entries = entries.collect();
+        // The search for predecessors starts from the lowest key again.
+        passed.into_iter().rev().for_each(|entry| self.unused.push_front(entry));
+        entries
     }
 
     fn below(&mut self, key: &StateKey) -> Result<(Option<StateKey>, ActiveEntry), StoreError> {
-        self.last_within(Excluded(key.as_bytes()))
+        self.take(Excluded(key.as_bytes()), drop)
     }
 }
