@@ -210,3 +210,12 @@ proptest! {
         prop_assert!(key_file::read(&path, Some("hemp")).is_err());
     }
 }
+
+proptest! {
+    #[test]
+    fn hashes_and_keys_are_ordered_like_their_bytes(left in any::<[u8; 32]>(), mut right in any::<[u8; 32]>(), shared in 0..=32_usize) {
+        right[..shared].copy_from_slice(&left[..shared]);
+        prop_assert_eq!(Hash::from_bytes(left).cmp(&Hash::from_bytes(right)), left.cmp(&right));
+        prop_assert_eq!(PublicKey::from_bytes(left).cmp(&PublicKey::from_bytes(right)), left.cmp(&right));
+    }
+}

@@ -200,7 +200,8 @@ impl BackupManifest {
     /// Stops at the first file that does not match or cannot be copied. The caller must then discard `data`.
     pub fn copy_store(&self, dir: &Path, data: &Path, progress: BackupProgress<'_>) -> Result<(), BackupError> {
         let mut counter = ProgressCounter::new(self.length(), progress);
-        for (name, expected) in &self.files {
+        // A node believes the files of its index, and no verification reads them. A genuine backup has none.
+        for (name, expected) in self.files.iter().filter(|(name, _)| !Store::is_index_file(name)) {
             let (from, to) = (dir.join(STORE_DIR).join(name), data.join(name));
             let mut copy = File::create_new(&to).map_err(io_error_at(&to))?;
             let mismatch = match copy_and_hash(&from, &mut copy, &mut counter) {

@@ -120,6 +120,21 @@ fn neither_a_backup_nor_an_import_has_the_files_of_the_index() {
 }
 
 #[test]
+fn an_index_that_was_slipped_into_a_backup_is_not_restored() {
+    let (backup, target) = (Backup::new(), tempfile::tempdir().unwrap());
+    let (mut manifest, (listed, path)) = (backup.manifest(), backup.file("CURRENT"));
+    let names = ["journal.cache", "journal.index"];
+    for name in names {
+        fs::copy(&path, path.with_file_name(name)).unwrap();
+        manifest.files.insert(name.to_owned(), manifest.files[&listed]);
+    }
+    manifest
+        .copy_store(&backup.path(), target.path(), &mut |_, _| ())
+        .unwrap();
+    assert_eq!(names.map(|name| target.path().join(name).exists()), [false; 2]);
+}
+
+#[test]
 fn each_wrong_file_is_named() {
     let backup = Backup::new();
     let (table, path) = backup.file(".sst");

@@ -140,6 +140,21 @@ fn a_restart_uses_the_files_with_any_memory_limit() {
     }
 }
 
+/// A store is also poisoned when its disk is full, and a rebuild would then only destroy the checkpoint.
+#[test]
+fn a_poisoned_store_leaves_the_files_alone() {
+    let (genesis, rounds) = history("value", 1, 80);
+    let dir = closed_after(&genesis, &rounds);
+    let store = open(dir.path());
+    prove(&store, None);
+    store.close().unwrap();
+    Damage::Truncated.apply(dir.path(), CACHE);
+    let query = rounds[0].proof.question.clone();
+    assert!(!rebuilds(dir.path(), || drop(
+        store.prove_state(query, None, None, 200).unwrap_err()
+    )));
+}
+
 #[test]
 fn files_that_are_wrong_at_the_start_change_no_root_or_proof() {
     let (genesis, rounds) = history("value", 3, 80);
