@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_CHECKS: u32 = 3;
 /// How the names of the threads that flush and compact begin.
-const STORE_THREADS: [&str; 2] = ["rocksdb", "compactor"];
+const STORE_THREADS: [&str; 3] = ["rocksdb", "compactor", "prefetch"];
 
 /// What a process has used since its start.
 #[derive(Clone, Copy, Debug)]
@@ -115,7 +115,7 @@ fn usage(process: &Process) -> Option<Usage> {
     })
 }
 
-/// Whether a thread that flushes or compacts is running, or waiting for the disk.
+/// Whether a thread that flushes, compacts or prefetches is running, or waiting for the disk.
 fn has_busy_store(process: &Process) -> bool {
     let threads = process.tasks().into_iter().flatten();
     let mut threads = threads.filter_map(|thread| thread.ok()?.stat().ok());

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use std::thread;
 
 use super::widen;
 
@@ -18,6 +19,7 @@ const HEADER_BYTES: usize = 14;
 const FIRST_READ_BYTES: usize = 384;
 /// New records are written once they take this many bytes.
 const TAIL_BYTES: usize = 1024 * 1024;
+const PREFETCH_STEP_BYTES: usize = 128 * 1024;
 
 pub(super) struct Cache {
     file: Arc<File>,
@@ -44,6 +46,21 @@ impl Cache {
 
     pub(super) const fn file(&self) -> &Arc<File> {
         &self.file
+    }
+
+    /// Reads the last `bytes` of the file into the page cache, in the background. After a reboot, each write would
+    /// otherwise wait for a small read from the disk, and those take far longer to load the same pages.
+    pub(super) fn prefetch(&self, bytes: u64) {
+        let (file, offsets) = (
+            Arc::downgrade(&self.file),
+            self.written.saturating_sub(bytes)..self.written,
+        );
+        let _lookups_work_without = thread::Builder::new().name("prefetch".to_owned()).spawn(move || {
+            let mut buffer = vec![0; PREFETCH_STEP_BYTES];
+            offsets
+                .step_by(PREFETCH_STEP_BYTES)
+                .try_for_each(|offset| file.upgrade()?.read_at(&mut buffer, offset).ok().map(drop))
+        });
     }
 
     /// Appends a record in memory, and returns its offset.

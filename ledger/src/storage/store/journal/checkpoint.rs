@@ -36,6 +36,9 @@ const VERSION: u8 = 1;
 const MIN_INTERVAL: usize = 500_000;
 /// The same for each leaf. Each subtree adds one entry. That bounds the bytes of checkpoints for an entry.
 const INTERVAL_PER_LEAF: usize = MAX_SLOTS / 8;
+/// A start prefetches about two entries for each key. Most active entries are among those newest ones.
+const PREFETCH_BYTES_PER_LEAF: u64 = 40 * 1024;
+const MAX_PREFETCH_BYTES: u64 = 4 << 30;
 const BUFFER_BYTES: usize = 256 * 1024;
 
 #[derive(Serialize, Deserialize)]
@@ -178,6 +181,11 @@ pub(super) fn read(dir: &Path, memory_limit: usize) -> Option<JournalIndex> {
     );
     cache.read(header.seal, |_, root| (root == trees.root().as_bytes()).then_some(()))?;
     cache.file().set_len(length).ok()?;
+    cache.prefetch(
+        widen(header.leaves)
+            .saturating_mul(PREFETCH_BYTES_PER_LEAF)
+            .min(MAX_PREFETCH_BYTES),
+    );
     Some(JournalIndex::new(trees, cache, keys))
 }
 
