@@ -126,7 +126,10 @@ impl Store {
         // After a failed write, the checkpoint is what lets the next start be quick.
         self.check_writable()?;
         *open = None;
-        let built = self.build_index().map_err(|error| self.poison(error))?;
+        let built = match self.build_index() {
+            Err(error) if self.0.database.is_writable() => return Err(self.poison(error)),
+            other => other?,
+        };
         Ok(read(&open.insert(built).index)?)
     }
 

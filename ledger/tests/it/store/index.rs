@@ -179,7 +179,9 @@ fn files_that_are_wrong_at_the_start_change_no_root_or_proof() {
 fn files_that_are_damaged_while_open_change_no_root_or_proof() {
     let (genesis, rounds) = history("value", 4, 80);
     let [stale, sound] = [1, 2].map(|count| closed_after(&genesis, &rounds[..count]));
+    let foreign = closed_after(&genesis, &history("other", 2, 80).1);
     for damage in [
+        Damage::CopiedFrom(foreign.path()),
         Damage::Removed,
         Damage::Truncated,
         Damage::Flipped,

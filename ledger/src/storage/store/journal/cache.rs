@@ -2,9 +2,11 @@
 //! RocksDB would search its tables and decompress a block.
 //!
 //! A record is a CRC-32 of the next three fields (4 bytes), the length of the body (2), the journal index (8), the
-//! body, and zeros up to a multiple of [`ALIGNMENT`]. Numbers are little-endian.
+//! body, and zeros up to a multiple of [`ALIGNMENT`]. Numbers are little-endian. Each cache has a random *salt* that
+//! it XORs into its checksums, so the records of another store's cache count as damaged.
 
 use std::fs::File;
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -23,6 +25,7 @@ const PREFETCH_STEP_BYTES: usize = 128 * 1024;
 
 pub(super) struct Cache {
     file: Arc<File>,
+    pub(super) salt: u32,
     /// The bytes in the file.
     written: u64,
     /// The records that follow.
@@ -35,10 +38,16 @@ pub(super) fn record_bytes(length: usize) -> usize {
 }
 
 impl Cache {
+    pub(super) fn empty(file: File) -> Self {
+        let [a, b, c, d, ..] = RandomState::new().hash_one(0).to_le_bytes();
+        Self::new(file, 0, u32::from_le_bytes([a, b, c, d]))
+    }
+
     /// A cache whose records are the first `length` bytes of `file`.
-    pub(super) fn new(file: File, length: u64) -> Self {
+    pub(super) fn new(file: File, length: u64, salt: u32) -> Self {
         Self {
             file: Arc::new(file),
+            salt,
             written: length,
             tail: Vec::new(),
         }
@@ -71,7 +80,7 @@ impl Cache {
             self.tail.extend_from_slice(field);
         }
         let (checksum, rest) = self.tail.split_at_mut(start).1.split_at_mut(4);
-        checksum.copy_from_slice(&crc32fast::hash(rest).to_le_bytes());
+        checksum.copy_from_slice(&(crc32fast::hash(rest) ^ self.salt).to_le_bytes());
         self.tail.resize(start.saturating_add(record_bytes(body.len())), 0);
         self.written.saturating_add(widen(start))
     }
@@ -110,6 +119,7 @@ impl Cache {
         }
         let (checksum, rest) = bytes.get(..length)?.split_first_chunk()?;
         let (index, body) = rest.get(2..)?.split_first_chunk()?;
-        (crc32fast::hash(rest) == u32::from_le_bytes(*checksum)).then(|| decode(u64::from_le_bytes(*index), body))?
+        (crc32fast::hash(rest) ^ self.salt == u32::from_le_bytes(*checksum))
+            .then(|| decode(u64::from_le_bytes(*index), body))?
     }
 }

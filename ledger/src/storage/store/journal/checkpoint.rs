@@ -31,7 +31,7 @@ const UNFINISHED_FILE: &str = "journal.index.new";
 /// In the order of their removal.
 pub(super) const FILES: [&str; 3] = [CHECKPOINT_FILE, UNFINISHED_FILE, CACHE_FILE];
 /// The layout of both files. With any other, the index is built again.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 /// The fewest entries between two checkpoints. After a crash, the entries since the last one are indexed again.
 const MIN_INTERVAL: usize = 500_000;
 /// The same for each leaf. Each subtree adds one entry. That bounds the bytes of checkpoints for an entry.
@@ -46,6 +46,7 @@ struct Header {
     version: u8,
     /// The offset of the seal in the cache.
     seal: u64,
+    salt: u32,
     subtrees: usize,
     leaves: usize,
     open: Frontier,
@@ -111,6 +112,7 @@ fn write(dir: &Path, index: &mut JournalIndex) -> io::Result<File> {
     let header = Header {
         version: VERSION,
         seal: index.cache.push(u64::MAX, index.trees.root().as_bytes()),
+        salt: index.cache.salt,
         subtrees: index.trees.subtrees().len(),
         leaves: index.keys.leaves().len(),
         open: index.trees.open().clone(),
@@ -178,6 +180,7 @@ pub(super) fn read(dir: &Path, memory_limit: usize) -> Option<JournalIndex> {
     let cache = Cache::new(
         File::options().read(true).write(true).open(dir.join(CACHE_FILE)).ok()?,
         length,
+        header.salt,
     );
     cache.read(header.seal, |_, root| (root == trees.root().as_bytes()).then_some(()))?;
     cache.file().set_len(length).ok()?;
@@ -195,7 +198,7 @@ pub(super) fn create(dir: &Path, memory_limit: usize) -> Result<JournalIndex, St
     let file = File::create_new(dir.join(CACHE_FILE)).map_err(|error| write_error(dir, &error))?;
     Ok(JournalIndex::new(
         Journal::empty(),
-        Cache::new(file, 0),
+        Cache::empty(file),
         KeyTree::new(dir, memory_limit),
     ))
 }

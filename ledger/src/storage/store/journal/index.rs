@@ -79,7 +79,7 @@ impl JournalIndex {
         let file = tempfile::tempfile_in(dir).map_err(|error| write_error(dir, &error))?;
         Ok(Self::new(
             Journal::empty(),
-            Cache::new(file, 0),
+            Cache::empty(file),
             KeyTree::new(dir, memory_limit),
         ))
     }
