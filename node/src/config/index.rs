@@ -22,7 +22,8 @@ impl Default for IndexConfig {
 
 impl IndexConfig {
     /// The limit in bytes.
-    pub(crate) const fn memory(&self) -> usize {
+    #[must_use]
+    pub const fn memory(&self) -> usize {
         self.memory_mib.saturating_mul(1 << 20)
     }
 }

@@ -149,8 +149,10 @@ impl Doctor {
             ),
         }];
         let running = is_running(&self.dir);
-        let config = prepared.as_ref().ok().map(|prepared| &prepared.config);
-        diagnoses.extend(host::run_checks(config, &self.dir.join(start::LOCK_FILE)));
+        diagnoses.extend(host::run_checks(
+            prepared.as_ref().ok(),
+            &self.dir.join(start::LOCK_FILE),
+        ));
         if let Ok(prepared) = &prepared {
             diagnoses.extend(archive::run_check(prepared, passphrase, running));
             diagnoses.extend(disk::run_checks(prepared, running));

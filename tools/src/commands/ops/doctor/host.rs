@@ -7,31 +7,31 @@ use std::path::Path;
 use procfs::process::{LimitValue, Limits, Process};
 use procfs::{Current as _, Meminfo};
 use quipu_crypto::key_file;
-use quipu_node::config::ConfigFile;
+use quipu_node::config::{IndexConfig, MemoryConfig};
+use quipu_node::start::PreparedNode;
 use rustix::process::{Resource, getrlimit};
 
 use super::Diagnosis;
 
 /// Recommended open-file limit for a node, for SST files and connections.
 const RECOMMENDED_OPEN_FILES: u64 = 65_536;
-/// Memory that a node needs in addition to the cache and write buffers, in MiB: its queues and their working memory.
+/// Memory that a node needs in addition to what it is configured to use, in MiB: its queues and their working memory.
 const OVERHEAD_MIB: u64 = 600;
 
 /// `lock` is the file in the node's directory that a running node holds a lock on.
-pub(super) fn run_checks(config: Option<&ConfigFile>, lock: &Path) -> Vec<Diagnosis> {
+pub(super) fn run_checks(node: Option<&PreparedNode>, lock: &Path) -> Vec<Diagnosis> {
     let running = lock_holder(lock).and_then(|process| process.limits().ok());
     let mut diagnoses = vec![match running {
         Some(limits) => check_open_files("the running node", open_file_limit(&limits)),
         None => check_open_files("a process started from this shell", getrlimit(Resource::Nofile).maximum),
     }];
-    if let (Some(config), Some(total_mib)) = (config, memory_mib()) {
-        let configured_mib = config.memory.cache_mib.saturating_add(config.memory.write_buffers_mib);
+    if let Some((node, total_mib)) = node.zip(memory_mib()) {
         diagnoses.push(check_memory(
             total_mib,
-            u64::try_from(configured_mib).unwrap_or(u64::MAX),
+            configured_mib(&node.config.memory, &node.extra.index),
         ));
     }
-    if let Some((config, dir)) = config.zip(lock.parent()) {
+    if let Some((PreparedNode { config, .. }, dir)) = node.zip(lock.parent()) {
         let listeners = [
             config.http.as_ref().and_then(|http| http.tls.as_ref()),
             config.operations.tls.as_ref(),
@@ -91,12 +91,17 @@ fn check_open_files(process: &str, limit: Option<u64>) -> Diagnosis {
     }
 }
 
+fn configured_mib(memory: &MemoryConfig, index: &IndexConfig) -> u64 {
+    let parts = [memory.cache_mib, memory.write_buffers_mib, index.memory() >> 20];
+    u64::try_from(parts.into_iter().fold(0, usize::saturating_add)).unwrap_or(u64::MAX)
+}
+
 fn check_memory(total_mib: u64, configured_mib: u64) -> Diagnosis {
     const CHECK: &str = "memory";
     let needed_mib = configured_mib.saturating_add(OVERHEAD_MIB);
     let detail = format!("{total_mib} MiB; the node may use up to {needed_mib} MiB");
     if total_mib < needed_mib {
-        let advice = "lower cache_mib and write_buffers_mib under [memory] in node.toml, or add memory";
+        let advice = "lower memory.cache_mib, memory.write_buffers_mib or index.memory_mib in node.toml, or add memory";
         return Diagnosis::warning(CHECK, detail, advice);
     }
     Diagnosis::passed(CHECK, detail)
@@ -122,6 +127,12 @@ mod tests {
         assert_eq!(check_open_files("it", None).status, DiagnosisStatus::Passed);
         assert_eq!(check_memory(800, 256).status, DiagnosisStatus::Warning);
         assert_eq!(check_memory(900, 256).status, DiagnosisStatus::Passed);
+    }
+
+    #[test]
+    fn the_key_index_counts_as_memory() {
+        let with = |index| configured_mib(&MemoryConfig::default(), &toml::from_str(index).unwrap());
+        assert_eq!(with("memory_mib = 4096") - with("memory_mib = 0"), 4096);
     }
 
     #[test]
