@@ -265,6 +265,9 @@ fn check_deny(dir: &Path, deny: &[PublicKey], own_keys: &[PublicKey]) -> Result<
 
 /// Runs a node until `stop` resolves, the node halts, or it needs a restart. The admin server can change `logs`.
 ///
+/// If `stop` resolves while the node migrates its store or builds its key index, that work continues on a thread of its
+/// own and keeps the store open until it ends. The process may exit meanwhile.
+///
 /// # Errors
 /// A [`StartError`] if the node fails to start or halts.
 pub async fn run(
@@ -364,7 +367,7 @@ async fn start_and_serve(
 async fn open_executor(store: Store, workers: ExecutionPool) -> Result<Executor, String> {
     let (sender, opened) = tokio::sync::oneshot::channel();
     components::spawn("open-executor", move || {
-        drop(sender.send(Executor::open_with(&store, workers)))
+        drop(sender.send(Executor::open_with(&store, workers)));
     });
     let opened = opened.await.map_err(|_| "opening the executor panicked; see the log")?;
     opened.map_err(|error| error.to_string())

@@ -42,10 +42,7 @@ pub enum DecodeError {
 /// Never for the types of this crate: postcard fails only on sequences of unknown length, and none of them has one.
 #[must_use]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    match postcard::to_stdvec(value) {
-        Ok(bytes) => bytes,
-        Err(error) => unreachable!("postcard encodes every type of the ledger: {error}"),
-    }
+    encode_sized(value, 0)
 }
 
 /// Like [`encode`], but preallocates `length` bytes to avoid reallocation.
