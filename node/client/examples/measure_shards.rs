@@ -1,4 +1,4 @@
-//! Measures what intents and shards cost, on running development networks. `docs/performance.md` has the results.
+//! Measures what intents and shards cost, on running development networks. See `docs/performance.md`.
 //!
 //! - `measure_shards latency DIR` alternates certified puts with intents that span two shards of `DIR`.
 //! - `measure_shards processor DIR...` sends single-shard puts to each network in turn, and reports the processor time
