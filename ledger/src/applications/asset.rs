@@ -1,4 +1,5 @@
-//! Assets: double-entry accounts that only their owners can debit.
+//! Assets: double-entry accounts that only their owners can debit, unless the administrators have allowed *controls*
+//! in the namespace: freezes, and transfers that the issuer orders.
 //!
 //! In a namespace with [`Policy::Assets`](crate::policy::Policy::Assets), the key of each put is an [`InstructionId`]
 //! and its value an [`Instruction`]. Both stay for ever, so an id pays at most once, even if a client signs the payment
@@ -12,7 +13,9 @@ mod amount;
 mod apply;
 mod change;
 mod guarded;
+mod inputs;
 mod posting;
+mod status;
 
 use std::fmt;
 
@@ -21,10 +24,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::amount::{Amount, AmountError, Decimals};
+pub(crate) use self::apply::is_frozen;
 pub(crate) use self::change::RecordChange;
 pub use self::change::{BalanceChange, RunningBalance};
-pub use self::guarded::{FoundInstruction, guards, instructions_in};
-pub use self::posting::{Posting, PostingKind};
+pub use self::guarded::{FoundInstruction, guards, instructions_in, issuer_guard};
+pub use self::posting::{Posting, PostingKind, StatementFilter, StatementLine};
+pub use self::status::{AccountStatus, FreezeScope};
 use crate::applications::policy::{Name, ORGANISATION_PREFIX, Owner, OwnerError};
 use crate::chain::membership::Membership;
 use crate::chain::operation::{Namespace, Operation};
@@ -35,7 +40,7 @@ use crate::encoding::limits::MAX_ASSET_RECORD_BYTES;
 /// The name of an account. Each owner has its own labels, so a stranger cannot open someone's account first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Account {
-    /// The only party that can debit the account.
+    /// The party that can debit the account.
     pub owner: Owner,
     /// Tells an owner's accounts apart, such as those that a bank keeps for its customers.
     pub label: Option<Name>,
@@ -132,7 +137,7 @@ pub enum AssetAction {
         /// The hold's accounts, and the amount to pay.
         payment: Payment,
     },
-    /// Releases a hold. Before the deadline, only the payee's owner may send it.
+    /// Releases a hold. Before the deadline, only the payee's owner may send it, or the issuer if the payer is frozen.
     Void {
         /// The hold's id, among the ids of the payer's owner.
         hold: Name,
@@ -141,6 +146,65 @@ pub enum AssetAction {
         /// The hold's payee.
         to: Account,
     },
+    /// Freezes an account, or with `None` unfreezes it. The issuer sends it, and it needs controls.
+    Freeze(Account, Option<FreezeScope>),
+    /// Pays from a frozen account without its owner's consent. The issuer sends it, and it needs controls.
+    Order(Payment),
+    /// Closes an empty account for ever. Its owner sends it.
+    Close(Account),
+    /// Pays back a transfer or a post, or a part of it. The owner of the account that received it sends this.
+    Refund {
+        /// The id of the transfer or the post.
+        original: InstructionId,
+        /// Its accounts in reverse, and the amount to pay back.
+        payment: Payment,
+    },
+    /// Names the account that may take over as the issuer, or with `None` withdraws the offer. The issuer sends it.
+    Nominate(Option<Account>),
+    /// Makes the nominee the issuer, who takes on the negative balance. The nominee's owner sends it. It states the
+    /// amounts so that an audit can follow each account on its own.
+    TakeOver {
+        /// The current issuer, who must have no open hold.
+        from: Account,
+        /// The nominee.
+        to: Account,
+        /// The amount in circulation, unless that is zero.
+        issued: Option<Amount>,
+        /// The [`Balance::credit_limit`] of `from`.
+        limit: Amount,
+    },
+}
+
+impl AssetAction {
+    /// Whether the action exists only from protocol level 4 on. An intent cannot have such an action at any level.
+    #[must_use]
+    pub const fn needs_level_4(&self) -> bool {
+        !matches!(
+            self,
+            Self::Define(_)
+                | Self::Open(_)
+                | Self::Transfer(_)
+                | Self::Hold { .. }
+                | Self::Post { .. }
+                | Self::Void { .. }
+        )
+    }
+
+    /// The amount that the action moves between two accounts, if any, and the kind of its two postings.
+    #[must_use]
+    pub fn paid(&self) -> Option<(PostingKind, Payment)> {
+        match self {
+            Self::Transfer(payment) => Some((PostingKind::Transfer, payment.clone())),
+            Self::Post { payment, .. } => Some((PostingKind::Post, payment.clone())),
+            Self::Order(payment) => Some((PostingKind::Order, payment.clone())),
+            Self::Refund { payment, .. } => Some((PostingKind::Refund, payment.clone())),
+            Self::TakeOver { from, to, issued, .. } => {
+                let (from, to, amount) = (to.clone(), from.clone(), (*issued)?);
+                Some((PostingKind::TakeOver, Payment { from, to, amount }))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// An amount that moves between two different accounts.
@@ -157,7 +221,7 @@ pub struct Payment {
 /// An asset's fixed properties, and its record under [`RecordKey::Asset`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssetDefinition {
-    /// The only account that may be negative.
+    /// The first issuer. After a take-over, the current one is under [`RecordKey::Issuer`].
     pub issuer: Account,
     /// How amounts are written.
     pub decimals: Decimals,
@@ -198,6 +262,14 @@ pub enum RecordKey {
     Account(Account, Name),
     /// Holds an [`OpenHold`].
     Hold(InstructionId),
+    /// Holds the [`AccountStatus`] of this account in this asset, unless it is active.
+    Status(Account, Name),
+    /// Holds the issuer's [`Account`], once the asset has been taken over.
+    Issuer(Name),
+    /// Holds the [`Account`] that may take the asset over, if there is one.
+    Nominee(Name),
+    /// Holds the [`Amount`] of this payment that has been refunded, if any.
+    Refunded(InstructionId),
 }
 
 impl RecordKey {
@@ -207,6 +279,8 @@ impl RecordKey {
     pub const ACCOUNTS: &[u8] = &[1];
     /// The prefix of the keys of all open holds. The encoding of the payer's [`Owner`] follows it.
     pub const HOLDS: &[u8] = &[2];
+    /// The prefix of the keys of all statuses. The encoding of the [`Owner`] follows it.
+    pub const STATUSES: &[u8] = &[3];
 }
 
 /// Decodes a key or a value of an assets namespace or its companion. [`codec::encode`] is the inverse.

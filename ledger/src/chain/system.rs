@@ -26,6 +26,12 @@ pub fn policy_key(namespace: &Namespace) -> StateKey {
     system_key(format!("{POLICY_PREFIX}{namespace}").as_bytes())
 }
 
+/// The key of the empty record which shows that issuers may freeze accounts and order transfers in `namespace`.
+#[must_use]
+pub fn controls_key(namespace: &Namespace) -> StateKey {
+    system_key(format!("controls/{namespace}").as_bytes())
+}
+
 pub(crate) fn put(key: Vec<u8>, value: Vec<u8>) -> Operation {
     let namespace = system_namespace();
     Operation::Put { namespace, key, value }

@@ -10,6 +10,7 @@
 //! | `policy/NAME` | The [`Policy`] of the namespace `NAME` | Execution |
 //! | `link/NETWORK`, `contact/NETWORK` | A [`Link`](crate::link::Link) and its contact | Puts that follow a request |
 //! | `linked` | Nothing. It shows that writes must check for locks. | A put that follows a request |
+//! | `controls/NAME` | Nothing. It allows freezes and ordered transfers in `NAME`. | A put that follows a request |
 //!
 //! The rules and encodings of a level never change, because chains have been executed by them.
 
@@ -47,8 +48,10 @@ impl Level {
     pub const LINKS: Self = Self(2);
     /// Adds sharded namespaces.
     pub const SHARDS: Self = Self(3);
+    /// Adds freezes, ordered transfers, closed accounts, refunds and the change of an issuer.
+    pub const PAYMENTS: Self = Self(4);
     /// The highest level that [`execute_governed`](crate::execute::execute_governed) implements.
-    pub const HIGHEST: Self = Self::SHARDS;
+    pub const HIGHEST: Self = Self::PAYMENTS;
 }
 
 impl fmt::Display for Level {

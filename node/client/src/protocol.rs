@@ -27,10 +27,12 @@ pub mod metrics;
 mod sync;
 
 pub use self::error::{ChangeRejection, Rejection, Unavailable};
-pub use self::extended_response::{ChainGovernance, ExtendedResponseBody, NodeLevels, ShardPage, StatementPage};
+pub use self::extended_response::{
+    ChainGovernance, ExtendedResponseBody, NodeLevels, ShardPage, StatementLinesPage, StatementPage,
+};
 #[doc(hidden)]
 pub use self::extension::AnyRequestBody;
-pub use self::extension::{CLIENT_ALPN_2, ExtendedRequestBody};
+pub use self::extension::{CLIENT_ALPN_2, CLIENT_ALPN_3, ExtendedRequestBody};
 pub use self::links::{LinkTable, MAX_LINKED_NODES, NodeLinks, OrderingEngine};
 use self::metrics::{BoundedVec, MAX_STAGES, ProcessUsage, StageLatencySample};
 pub use self::sync::{SyncRequest, SyncResponse};

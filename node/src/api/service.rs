@@ -186,7 +186,7 @@ impl ClientService {
                 limit,
                 consistency,
             } => {
-                self.serve_read(consistency, || self.history(&namespace, &key, after, limit))
+                self.serve_read(consistency, || self.history((&namespace, &key), (after, false), limit))
                     .await
             }
             RequestBody::Block { height } => self.serve_from_store(|| self.block(height)),
@@ -412,15 +412,32 @@ impl ClientService {
         }
     }
 
+    /// Like [`Self::handle_request`] for a key's history. `cursor` is `after`, and whether to list the newest first.
+    pub(crate) async fn serve_history(
+        &self,
+        key: (&Namespace, &[u8]),
+        cursor: (Option<Version>, bool),
+        limit: u32,
+        consistency: Consistency,
+    ) -> ResponseBody {
+        match self.not_a_member_error() {
+            Some(unavailable) => ResponseBody::Unavailable(unavailable),
+            None => self.serve_read(consistency, || self.history(key, cursor, limit)).await,
+        }
+    }
+
     fn history(
         &self,
-        namespace: &Namespace,
-        key: &[u8],
-        after: Option<Version>,
+        (namespace, key): (&Namespace, &[u8]),
+        (after, reverse): (Option<Version>, bool),
         limit: u32,
     ) -> Result<ResponseBody, StoreError> {
         let view = self.store.view()?;
-        let page = view.history(namespace, key, after, clamp_page_size(limit), MAX_PAGE_BYTES)?;
+        let page = if reverse {
+            view.reverse_history(namespace, key, after, clamp_page_size(limit), MAX_PAGE_BYTES)?
+        } else {
+            view.history(namespace, key, after, clamp_page_size(limit), MAX_PAGE_BYTES)?
+        };
         let is_unknown = page.items.is_empty() && after.is_none();
         if is_unknown && !shards::can_be_stored(key) && view.shard_record(namespace, None)?.is_some() {
             return Ok(ResponseBody::Unavailable(shards::not_routed()));

@@ -216,7 +216,6 @@ impl RangeFiles {
                 rows.push(Table::Accounts, &definition.issuer, &[])
             }
             AssetAction::Open(account) => rows.push(Table::Accounts, account, &[]),
-            AssetAction::Transfer(payment) => rows.add_payment(PostingKind::Transfer, &id.id, payment),
             AssetAction::Hold { payment, deadline } => {
                 let details = [Decimal(payment.amount.units()), Time(*deadline)];
                 rows.add_hold(PostingKind::Hold, &id.id, [&payment.from, &payment.to], details)
@@ -227,8 +226,9 @@ impl RangeFiles {
                 rows.add_payment(PostingKind::Post, &id.id, payment)
             }
             AssetAction::Void { hold, from, to } => rows.add_hold(PostingKind::Void, hold, [from, to], [Null; 2]),
-            // Any further action needs a protocol level at which the context refuses to follow the chain.
-            _ => Ok(()),
+            action => action
+                .paid()
+                .map_or(Ok(()), |(kind, payment)| rows.add_payment(kind, &id.id, &payment)),
         }
     }
 

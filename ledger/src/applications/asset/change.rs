@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Amount, AssetAction, Balance, Instruction, InstructionId, OpenHold};
+use super::{AccountStatus, Amount, AssetAction, Balance, Instruction, InstructionId, OpenHold};
 use crate::applications::policy::Name;
 use crate::encoding::codec;
 
@@ -18,7 +18,7 @@ pub(crate) enum RecordChange {
     Balance(BalanceChange),
 }
 
-/// The change of one account. It is opaque, and applied with [`RunningBalance::apply`].
+/// The change of one account, or of a payment's refunded amount. It is opaque, and applied with [`RunningBalance::apply`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalanceChange(Step);
 
@@ -35,6 +35,10 @@ enum Step {
         hold: Name,
         paid: Option<Amount>,
     },
+    /// Adds to the available amount and replaces the limit, for either account of a take-over.
+    TakeOver(i128, Option<Amount>),
+    /// Adds to a payment's refunded amount.
+    Refund(Amount),
 }
 
 /// An account's balance as its changes give it. It keeps the amount of each open hold, which a release does not state.
@@ -42,6 +46,8 @@ enum Step {
 pub struct RunningBalance {
     balance: Balance,
     holds: BTreeMap<Name, i128>,
+    /// The sum so far, if the record is a refunded amount and not an account.
+    refunded: i128,
 }
 
 impl RunningBalance {
@@ -52,6 +58,14 @@ impl RunningBalance {
             Step::Open { credit_limit } => {
                 self.balance.credit_limit = credit_limit;
                 (0, 0)
+            }
+            Step::TakeOver(change, credit_limit) => {
+                self.balance.credit_limit = credit_limit;
+                (change, 0)
+            }
+            Step::Refund(amount) => {
+                self.refunded = self.refunded.saturating_add(amount.units());
+                return codec::encode(&self.refunded.cast_unsigned());
             }
             Step::Credit(amount) => (amount.units(), 0),
             Step::Debit(amount) => (amount.units().saturating_neg(), 0),
@@ -87,7 +101,7 @@ impl Instruction {
                 ]
             }
             AssetAction::Open(_) => vec![account(Step::Open { credit_limit: None })],
-            AssetAction::Transfer(payment) => {
+            AssetAction::Transfer(payment) | AssetAction::Order(payment) => {
                 vec![
                     account(Step::Debit(payment.amount)),
                     account(Step::Credit(payment.amount)),
@@ -110,6 +124,27 @@ impl Instruction {
                 account(Step::Credit(payment.amount)),
             ],
             AssetAction::Void { hold, .. } => vec![RecordChange::Remove, release(hold, None)],
+            AssetAction::Freeze(_, scope) => vec![set(scope.map(AccountStatus::from))],
+            AssetAction::Close(_) => vec![set(Some(AccountStatus::Closed))],
+            AssetAction::Refund { payment, .. } => [Step::Debit, Step::Credit, Step::Refund]
+                .map(|step| account(step(payment.amount)))
+                .into(),
+            AssetAction::Nominate(nominee) => vec![set(nominee.as_ref())],
+            AssetAction::TakeOver { to, issued, limit, .. } => {
+                let issued = issued.map_or(0, Amount::units);
+                vec![
+                    account(Step::TakeOver(issued, None)),
+                    account(Step::TakeOver(issued.saturating_neg(), Some(*limit))),
+                    set(Some(to)),
+                    RecordChange::Remove,
+                ]
+            }
         }
     }
+}
+
+fn set(value: Option<impl Serialize>) -> RecordChange {
+    value.map_or(RecordChange::Remove, |value| {
+        RecordChange::Create(codec::encode(&value))
+    })
 }

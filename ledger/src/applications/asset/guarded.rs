@@ -10,7 +10,9 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use super::{AssetAction, AssetDefinition, Instruction, InstructionId, Payment, RecordKey, decode};
+use super::{
+    Account, AssetAction, AssetDefinition, FreezeScope, Instruction, InstructionId, Payment, RecordKey, decode,
+};
 use crate::applications::policy::{Name, Policy};
 use crate::chain::operation::{Condition, Namespace, Operation};
 use crate::chain::system::{SYSTEM_NAMESPACE, policy_key, system_namespace};
@@ -26,6 +28,17 @@ pub fn guards(namespace: &Namespace, asset: &Name, definition: &AssetDefinition)
         condition: Condition::Value(codec::encode(definition)),
     };
     Some([policy_guard(namespace), definition])
+}
+
+/// The third guard, for an asset that `issuer` has taken over. The definition proves only the first issuer. An intent
+/// must not have it, because it would lock a record that all payments read. Nor must a take-over, which changes it.
+#[must_use]
+pub fn issuer_guard(namespace: &Namespace, asset: &Name, issuer: &Account) -> Option<Operation> {
+    Some(Operation::Require {
+        namespace: Policy::Assets.companion(namespace)?,
+        key: codec::encode(&RecordKey::Issuer(asset.clone())),
+        condition: Condition::Value(codec::encode(issuer)),
+    })
 }
 
 fn policy_guard(namespace: &Namespace) -> Operation {
@@ -52,6 +65,8 @@ pub struct FoundInstruction {
     /// The asset's definition, if the transaction has both guards. They are proven only if it was applied. Without them,
     /// the transaction alone does not show that the put is more than ordinary data.
     pub definition: Option<AssetDefinition>,
+    /// The issuer who has taken the asset over, if the transaction has an [`issuer_guard`].
+    pub later_issuer: Option<Account>,
 }
 
 /// The puts among `operations` that decode as instructions, in order.
@@ -67,6 +82,7 @@ pub fn instructions_in(operations: &[Operation]) -> Vec<FoundInstruction> {
             operation: index,
             namespace: namespace.clone(),
             definition: guards.definition(namespace, &instruction.asset),
+            later_issuer: guards.issuer(namespace, &instruction.asset),
             id,
             instruction,
         })
@@ -81,6 +97,8 @@ struct GuardIndex<'a> {
     policies: BTreeSet<&'a [u8]>,
     /// The first definition that each namespace and key must hold.
     definitions: BTreeMap<(&'a str, &'a [u8]), AssetDefinition>,
+    /// The same for issuers.
+    issuers: BTreeMap<(&'a str, &'a [u8]), Account>,
 }
 
 impl<'a> GuardIndex<'a> {
@@ -99,6 +117,8 @@ impl<'a> GuardIndex<'a> {
                 index.policies.insert(key);
             } else if let Ok(definition) = decode(value) {
                 index.definitions.entry((namespace.as_str(), key)).or_insert(definition);
+            } else if let Ok(issuer) = decode(value) {
+                index.issuers.entry((namespace.as_str(), key)).or_insert(issuer);
             }
         }
         index
@@ -112,23 +132,48 @@ impl<'a> GuardIndex<'a> {
         let record = codec::encode(&RecordKey::Asset(asset.clone()));
         self.definitions.get(&(balances.as_str(), record.as_slice())).cloned()
     }
+
+    fn issuer(&self, namespace: &Namespace, asset: &Name) -> Option<Account> {
+        self.issuers.first_key_value()?;
+        let balances = Policy::Assets.companion(namespace)?;
+        let record = codec::encode(&RecordKey::Issuer(asset.clone()));
+        self.issuers.get(&(balances.as_str(), record.as_slice())).cloned()
+    }
 }
 
 impl FoundInstruction {
-    fn payment_text(&self, Payment { from, to, amount }: &Payment) -> String {
-        let (asset, units) = (self.instruction.asset.quoted(), amount.units());
-        let (from, to) = (from.quoted(), to.quoted());
+    /// The issuer, if the definition is known. For a take-over, this is the issuer before it.
+    #[must_use]
+    pub fn issuer(&self) -> Option<&Account> {
+        let first = &self.definition.as_ref()?.issuer;
+        Some(match &self.instruction.action {
+            AssetAction::TakeOver { from, .. } => from,
+            _ => self.later_issuer.as_ref().unwrap_or(first),
+        })
+    }
+
+    fn amount_text(&self, units: i128) -> String {
+        let asset = self.instruction.asset.quoted();
         match &self.definition {
-            Some(definition) => format!("{} {asset} from {from} to {to}", definition.decimals.format(units)),
-            None => format!("{units} of the smallest unit of {asset} from {from} to {to}"),
+            Some(definition) => format!("{} {asset}", definition.decimals.format(units)),
+            None => format!("{units} of the smallest unit of {asset}"),
         }
+    }
+
+    fn payment_text(&self, Payment { from, to, amount }: &Payment) -> String {
+        format!(
+            "{} from {} to {}",
+            self.amount_text(amount.units()),
+            from.quoted(),
+            to.quoted()
+        )
     }
 }
 
 impl fmt::Display for FoundInstruction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let asset = self.instruction.asset.quoted();
-        let issuer = self.definition.as_ref().map(|definition| &definition.issuer);
+        let issuer = self.issuer();
         match &self.instruction.action {
             AssetAction::Define(AssetDefinition { decimals, cap, .. }) => {
                 write!(f, "definition of {asset} with {} decimal places", decimals.places())?;
@@ -152,6 +197,31 @@ impl fmt::Display for FoundInstruction {
                     f,
                     "release of the hold {hold} in {asset} from {from} to {to}, without payment"
                 )?;
+            }
+            AssetAction::Freeze(account, scope) => {
+                let change = match scope {
+                    Some(FreezeScope::All) => "freezing of",
+                    Some(FreezeScope::Debits) => "freezing of debits from",
+                    None => "unfreezing of",
+                };
+                write!(f, "{change} the account {} in {asset}", account.quoted())?;
+            }
+            AssetAction::Order(payment) => {
+                write!(f, "payment of {}, ordered by the issuer", self.payment_text(payment))?
+            }
+            AssetAction::Close(account) => write!(f, "closing of the account {} in {asset}", account.quoted())?,
+            AssetAction::Refund { original, payment } => {
+                let original = original.id.quoted();
+                write!(f, "refund of {} for the payment {original}", self.payment_text(payment))?;
+            }
+            AssetAction::Nominate(Some(account)) => {
+                write!(f, "nomination of {} as the issuer of {asset}", account.quoted())?
+            }
+            AssetAction::Nominate(None) => write!(f, "withdrawal of the nomination of an issuer of {asset}")?,
+            AssetAction::TakeOver { from, to, issued, .. } => {
+                let (from, to) = (from.quoted(), to.quoted());
+                let issued = self.amount_text(issued.map_or(0, super::Amount::units));
+                write!(f, "change of the issuer from {from} to {to}, with {issued} issued")?;
             }
         }
         write!(f, " (id {}, namespace {}", self.id.id.quoted(), self.namespace)?;

@@ -36,6 +36,41 @@ pub struct Posting {
     pub held: i128,
 }
 
+/// A posting with its references.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StatementLine {
+    /// What happened to the account.
+    pub posting: Posting,
+    /// The memo of the transaction. It is empty for a payment in an intent, whose transaction the relayer signs.
+    #[serde(with = "serde_bytes")]
+    pub memo: Vec<u8>,
+    /// The id of the payment that a refund pays back.
+    pub original: Option<InstructionId>,
+}
+
+impl From<Posting> for StatementLine {
+    fn from(posting: Posting) -> Self {
+        let (memo, original) = (Vec::new(), None);
+        Self {
+            posting,
+            memo,
+            original,
+        }
+    }
+}
+
+/// Which lines a statement lists, and in which order. The default is all of them, oldest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatementFilter {
+    /// Only blocks of this time or later.
+    pub since: Option<TimeMs>,
+    /// Only blocks before this time.
+    pub until: Option<TimeMs>,
+    /// Newest first.
+    pub reverse: bool,
+}
+
 /// The instructions that change a balance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -45,10 +80,13 @@ pub enum PostingKind {
     Hold,
     Post,
     Void,
+    Order,
+    Refund,
+    TakeOver,
 }
 
 impl PostingKind {
-    /// The stable name for programs, which is also that of the command.
+    /// The stable name for programs.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -56,6 +94,9 @@ impl PostingKind {
             Self::Hold => "hold",
             Self::Post => "post",
             Self::Void => "void",
+            Self::Order => "order",
+            Self::Refund => "refund",
+            Self::TakeOver => "takeover",
         }
     }
 }

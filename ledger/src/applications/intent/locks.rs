@@ -89,7 +89,8 @@ fn policy_records(operation: &Operation, policy_of: PolicyLookup<'_>) -> Option<
         (Policy::Owned, _) => Some(vec![StateKey::new(&companion, operation.key())]),
         (Policy::Assets, Operation::Put { key, value, .. }) => {
             let id: InstructionId = asset::decode(key).ok()?;
-            let (written, read) = asset::decode::<Instruction>(value).ok()?.record_keys(&id);
+            let instruction: Option<Instruction> = asset::decode(value).ok();
+            let (written, read) = instruction.filter(|it| !it.action.needs_level_4())?.record_keys(&id);
             let read = read.filter(|record| !matches!(record, RecordKey::Asset(_)));
             let records = written.iter().chain(&read);
             Some(

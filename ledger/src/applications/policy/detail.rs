@@ -91,7 +91,7 @@ pub enum Detail {
     UnknownSigner,
     #[error("the signer of a leg may not write in its namespace, or the namespace does not exist")]
     NoGrant,
-    #[error("the intent would lock a key or an account that none of its signers could write")]
+    #[error("the intent would lock a key or an account that is frozen, or that none of its signers could write")]
     NoConsent,
     #[error("a condition of a leg does not hold")]
     ConditionFailed,
@@ -119,6 +119,28 @@ pub enum Detail {
     OutOfTurn,
     #[error("the buckets still have keys or locks")]
     NotEmpty,
+    #[error("the namespace does not have the assets policy")]
+    NotAssets,
+    #[error("the administrators have not allowed freezes and ordered transfers in this namespace")]
+    NoControls,
+    #[error("there is no such account in this asset")]
+    UnknownAccount,
+    #[error("the issuer has frozen an account of the instruction")]
+    AccountFrozen,
+    #[error("an account of the instruction is closed")]
+    AccountClosed,
+    #[error("the issuer can order a transfer only from a frozen account")]
+    NotFrozen,
+    #[error("the account has a balance or open holds, or is the issuer's")]
+    AccountNotEmpty,
+    #[error("no transfer or post has this id")]
+    UnknownPayment,
+    #[error("a refund must have the asset of its payment, and its accounts in reverse")]
+    RefundMismatch,
+    #[error("the refunds would come to more than the payment")]
+    ExceedsPayment,
+    #[error("the issuer has open holds, or not the balance that the take-over states")]
+    IssuerMismatch,
 }
 
 impl Detail {
@@ -177,6 +199,17 @@ impl Detail {
             Self::NotPlanned => "not_planned",
             Self::OutOfTurn => "out_of_turn",
             Self::NotEmpty => "not_empty",
+            Self::NotAssets => "not_assets",
+            Self::NoControls => "no_controls",
+            Self::UnknownAccount => "unknown_account",
+            Self::AccountFrozen => "account_frozen",
+            Self::AccountClosed => "account_closed",
+            Self::NotFrozen => "not_frozen",
+            Self::AccountNotEmpty => "account_not_empty",
+            Self::UnknownPayment => "unknown_payment",
+            Self::RefundMismatch => "refund_mismatch",
+            Self::ExceedsPayment => "exceeds_payment",
+            Self::IssuerMismatch => "issuer_mismatch",
         }
     }
 
@@ -191,9 +224,12 @@ impl Detail {
     #[must_use]
     pub const fn reason(self, operation: u32) -> Reason {
         match self {
-            Self::ReadOnly | Self::NoOwner | Self::NotOwner | Self::NotApproved | Self::WrongNetwork => {
-                Reason::NotPermitted { operation }
-            }
+            Self::ReadOnly
+            | Self::NoOwner
+            | Self::NotOwner
+            | Self::NotApproved
+            | Self::WrongNetwork
+            | Self::NoControls => Reason::NotPermitted { operation },
             _ => Reason::RequirementFailed { operation },
         }
     }

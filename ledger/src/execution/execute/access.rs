@@ -87,7 +87,8 @@ impl<'b> BlockAccesses<'b> {
                 }
                 match operation {
                     Operation::Put { namespace, value, .. } => match governance.kind(namespace) {
-                        Some(NamespaceKind::Owners { .. } | NamespaceKind::System) => {
+                        // A refund reads its payment, which may be older than the level that has refunds.
+                        Some(NamespaceKind::Assets { .. } | NamespaceKind::Owners { .. } | NamespaceKind::System) => {
                             write(key, Change::PutRecord(value.into()));
                         }
                         _ => write(key, Change::Put(value)),

@@ -7,7 +7,7 @@ use quipu_crypto::id::TimeMs;
 
 use super::GovernedView;
 use super::system::{KeySet, SystemRule};
-use crate::applications::asset::{self, AssetAction, Instruction, InstructionId, RecordChange};
+use crate::applications::asset::{self, Instruction, InstructionId, RecordChange};
 use crate::applications::intent::{lock_key, lock_prefix};
 use crate::applications::policy::{Detail, Owner, Policy, ensure};
 use crate::applications::shard::{Bucket, ShardRecord};
@@ -23,9 +23,6 @@ use crate::execution::governance::{
     Approved, Governance, GovernanceAction, GovernanceRequest, Level, NamespaceKind, SYSTEM_NAMESPACE, policy_key,
     system_namespace,
 };
-
-/// The index of the payer's account among the records of a post or a void.
-const PAYER_RECORD: usize = 1;
 
 /// The rule for one operation.
 pub(super) struct Rule {
@@ -112,7 +109,8 @@ impl Rule {
 
     /// The rule that carries out `operation` for a committed intent, if it is an instruction.
     pub(super) fn settling(operation: &Operation, context: RuleContext<'_>) -> Option<Self> {
-        let mut rule = Self::of_policy(operation, context.governance)?;
+        // A prepared payment commits even if an account was frozen meanwhile, so this reads no status.
+        let mut rule = Self::of_policy(operation, context.governance, Level::POLICIES)?;
         let Check::Instruction(id, instruction) = rule.check else {
             return None;
         };
@@ -155,24 +153,31 @@ impl Rule {
     /// Adds the locks of the keys that `operation` writes as probes. The operation fails if one exists.
     fn with_locks(mut self, operation: &Operation) -> Self {
         let own = StateKey::new(operation.namespace(), operation.key());
-        // Ending a hold only makes funds available to its payer, so no prepared intent can fail because of it. If it
-        // waited for the lock on the payer's account, a payer could keep the payee from posting until the deadline.
-        let ends_hold = matches!(&self.check, Check::Instruction(_, instruction)
-            if matches!(instruction.action, AssetAction::Post { .. } | AssetAction::Void { .. }));
-        let records = self.keys.iter().take(self.written).enumerate();
-        let records = records
-            .filter(|(index, _)| !ends_hold || *index != PAYER_RECORD)
-            .map(|(_, key)| key);
-        let written = [&own].into_iter().chain(records);
+        let blocking = match &self.check {
+            Check::Instruction(_, instruction) => instruction.blocking_records(),
+            _ => &[],
+        };
+        let written = [&own]
+            .into_iter()
+            .chain(blocking.iter().filter_map(|index| self.keys.get(*index)));
         let locks: Vec<StateKey> = written.map(|key| system_key(&lock_key(key))).collect();
         self.probed = locks.len();
         self.keys.extend(locks);
         self
     }
 
+    /// The rule for an operation of an intent's leg.
+    pub(super) fn of_leg(operation: &Operation, governance: &Governance) -> Option<Self> {
+        let rule = Self::of_namespace(operation, governance)?;
+        Some(match &rule.check {
+            Check::Instruction(_, instruction) if instruction.action.needs_level_4() => Self::refuse(Detail::Malformed),
+            _ => rule,
+        })
+    }
+
     /// The rule that its namespace has for `operation`, by its policy and by being sharded.
-    pub(super) fn of_namespace(operation: &Operation, governance: &Governance) -> Option<Self> {
-        let rule = Self::of_policy(operation, governance);
+    fn of_namespace(operation: &Operation, governance: &Governance) -> Option<Self> {
+        let rule = Self::of_policy(operation, governance, governance.level());
         if !governance.is_sharded(operation.namespace()) {
             return rule;
         }
@@ -187,7 +192,7 @@ impl Rule {
         })
     }
 
-    fn of_policy(operation: &Operation, governance: &Governance) -> Option<Self> {
+    fn of_policy(operation: &Operation, governance: &Governance, level: Level) -> Option<Self> {
         let rule = match (governance.kind(operation.namespace())?, operation) {
             (NamespaceKind::Owned { owners }, Operation::Put { key, .. } | Operation::Delete { key, .. }) => {
                 Ok(Self::reading(Check::Owned, vec![StateKey::new(owners, key)]))
@@ -196,21 +201,35 @@ impl Rule {
             (NamespaceKind::Owners { .. }, Operation::Put { namespace, key, value }) => Owner::decode(value)
                 .map(|owner| Self::reading(Check::SetOwner(owner), vec![StateKey::new(namespace, key)]))
                 .map_err(|_| Detail::Malformed),
-            (NamespaceKind::Assets { balances }, Operation::Put { key, value, .. }) => {
-                Self::of_instruction(balances, key, value)
+            (NamespaceKind::Assets { balances }, Operation::Put { namespace, key, value }) => {
+                Self::of_instruction([namespace, balances], key, value, level)
             }
             _ => return None,
         };
         Some(rule.unwrap_or_else(Self::refuse))
     }
 
-    fn of_instruction(balances: &Namespace, key: &[u8], value: &[u8]) -> Result<Self, Detail> {
+    fn of_instruction(
+        [namespace, balances]: [&Namespace; 2],
+        key: &[u8],
+        value: &[u8],
+        level: Level,
+    ) -> Result<Self, Detail> {
         let id: InstructionId = asset::decode(key).map_err(|_| Detail::Malformed)?;
         let instruction: Instruction = asset::decode(value).map_err(|_| Detail::Malformed)?;
+        let further = if level >= Level::PAYMENTS {
+            instruction.level_4_reads(namespace, balances)
+        } else {
+            ensure(!instruction.action.needs_level_4(), Detail::Malformed)?;
+            Vec::new()
+        };
         let (written, read) = instruction.record_keys(&id);
         let keys = written.iter().chain(&read);
         Ok(Self {
-            keys: keys.map(|key| StateKey::new(balances, &codec::encode(key))).collect(),
+            keys: keys
+                .map(|key| StateKey::new(balances, &codec::encode(key)))
+                .chain(further)
+                .collect(),
             written: written.len(),
             probed: 0,
             check: Check::Instruction(id, Box::new(instruction)),

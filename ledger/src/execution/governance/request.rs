@@ -15,7 +15,7 @@ use crate::chain::block::Header;
 use crate::chain::membership::Membership;
 use crate::chain::operation::{Namespace, Operation};
 use crate::chain::rules::check_approvals;
-use crate::chain::system::{delete, leading_put, put};
+use crate::chain::system::{controls_key, delete, leading_put, put};
 use crate::chain::transaction::TransactionBody;
 use crate::encoding::codec::{self, DecodeError};
 use crate::encoding::limits::{MAX_MEMBERS, MAX_TRANSACTION_BYTES};
@@ -65,6 +65,8 @@ pub enum GovernanceAction {
     Shard(Namespace, Ring, BucketSet),
     /// Changes the ring of a sharded namespace. Buckets can move between two ledgers once both have the new ring.
     SetRing(Namespace, Ring),
+    /// Allows every issuer in an assets namespace to freeze accounts and to order transfers from them, for ever.
+    AllowControls(Namespace),
 }
 
 impl GovernanceAction {
@@ -75,6 +77,7 @@ impl GovernanceAction {
             Self::SetPolicy(..) => Level::POLICIES,
             Self::Link(..) | Self::Unlink(_) | Self::EndIntent(..) => Level::LINKS,
             Self::Shard(..) | Self::SetRing(..) => Level::SHARDS,
+            Self::AllowControls(_) => Level::PAYMENTS,
         }
     }
 
@@ -97,6 +100,7 @@ impl GovernanceAction {
                 ),
             ],
             Self::SetRing(namespace, ring) => vec![put(Ring::key(namespace), codec::encode(ring))],
+            Self::AllowControls(namespace) => vec![put(controls_key(namespace).key().to_vec(), Vec::new())],
         }
     }
 }

@@ -1,18 +1,21 @@
-//! Reads of assets, accounts, holds and statements, and what an instruction needs to know about its asset.
+//! Reads of assets, accounts and holds, and what an instruction needs to know about its asset.
+
+mod statement;
 
 use std::time::Duration;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{
-    self, Account, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, OpenHold, Posting, RecordKey,
+    self, Account, AccountStatus, Amount, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, OpenHold,
+    RecordKey,
 };
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Namespace, Operation, Version};
 use quipu_ledger::policy::{Name, Owner, Policy};
+use quipu_ledger::system::{controls_key, system_namespace};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::protocol::{ExtendedRequestBody, ExtendedResponseBody, Unavailable};
 use crate::{Client, Listing, ReadError, ReadOptions};
 
 /// Reads of one namespace with [`Policy::Assets`]. Reads of one record are linearizable.
@@ -36,6 +39,7 @@ pub struct Asset {
     name: Name,
     definition: AssetDefinition,
     guards: [Operation; 2],
+    later_issuer: Option<Account>,
 }
 
 impl Asset {
@@ -48,6 +52,7 @@ impl Asset {
             namespace,
             name,
             definition,
+            later_issuer: None,
         })
     }
 
@@ -63,7 +68,31 @@ impl Asset {
         &self.name
     }
 
-    /// The issuer, the decimal places and the cap.
+    /// The issuer when the asset was read.
+    #[must_use]
+    pub fn issuer(&self) -> &Account {
+        self.later_issuer.as_ref().unwrap_or(&self.definition.issuer)
+    }
+
+    /// The [third guard](asset::issuer_guard), if the asset has been taken over.
+    #[must_use]
+    pub fn issuer_guard(&self) -> Option<Operation> {
+        asset::issuer_guard(&self.namespace, &self.name, self.later_issuer.as_ref()?)
+    }
+
+    /// The same asset with its current issuer.
+    pub(super) async fn refreshed(&self, client: &Client, timeout: Duration) -> Result<Self, ReadError> {
+        let later_issuer = match client.assets(&self.namespace, timeout).await? {
+            Some(assets) => assets.later_issuer(&self.name, None).await?,
+            None => None,
+        };
+        Ok(Self {
+            later_issuer,
+            ..self.clone()
+        })
+    }
+
+    /// The first issuer, the decimal places and the cap.
     #[must_use]
     pub const fn definition(&self) -> &AssetDefinition {
         &self.definition
@@ -130,14 +159,14 @@ impl Assets {
 
     /// Reads an asset's definition, which never changes.
     pub async fn definition(&self, asset: &Name) -> Result<Option<AssetDefinition>, ReadError> {
-        let key = RecordKey::Asset(asset.clone());
-        Ok(self.read(&self.balances, &key, None).await?.map(|found| found.value))
+        self.value(&RecordKey::Asset(asset.clone()), None).await
     }
 
     /// Reads an asset, to give instructions on it. `None` if it is not defined.
     pub async fn asset(&self, name: &Name) -> Result<Option<Asset>, ReadError> {
-        let definition = self.definition(name).await?;
-        Ok(definition.and_then(|definition| Asset::new(self.namespace.clone(), name.clone(), definition)))
+        let (definition, later_issuer) = tokio::try_join!(self.definition(name), self.later_issuer(name, None))?;
+        let asset = definition.and_then(|definition| Asset::new(self.namespace.clone(), name.clone(), definition));
+        Ok(asset.map(|asset| Asset { later_issuer, ..asset }))
     }
 
     /// Reads an account's balance, now or after the block `at`. `None` if the account is not open.
@@ -210,55 +239,77 @@ impl Assets {
         .await
     }
 
-    /// Lists an account's postings up to one height, oldest first. `None` if the account is not open.
-    ///
-    /// The postings of one transaction are never split, so the list can be longer than `options.limit`.
-    pub async fn statement(
+    /// Reads an account's status, now or after the block `at`. `None` if it is active, or was never opened.
+    pub async fn status(
         &self,
         account: &Account,
         asset: &Name,
-        options: &ReadOptions<Version>,
-    ) -> Result<Option<Listing<Posting, Version>>, ReadError> {
-        let (mut items, mut after, mut pinned) = (Vec::new(), options.after, options.at);
-        loop {
-            let request = ExtendedRequestBody::Statement {
-                namespace: self.namespace.clone(),
-                account: account.clone(),
-                asset: asset.clone(),
-                after,
-                limit: options.page_size(items.len()),
-                consistency: options.consistency,
-            };
-            let response = self.client.read_extended(request, None, self.timeout).await?;
-            let ExtendedResponseBody::Statement(page) = response else {
-                return Err(ReadError::Mismatch);
-            };
-            let Some(mut page) = page else {
-                // An account is never closed, so only a node that lags can lack it on a later page.
-                return if after == options.after {
-                    Ok(None)
-                } else {
-                    Err(Unavailable::NoLeader.into())
-                };
-            };
-            let (height, executed) = (*pinned.get_or_insert(page.height), page.height);
-            if executed < height {
-                return Err(ReadError::NotExecuted {
-                    wanted: height,
-                    executed,
-                });
-            }
-            if page.next.is_some() && page.next <= after {
-                return Err(ReadError::Mismatch);
-            }
-            page.postings.retain(|posting| posting.version.height <= height);
-            items.extend(page.postings);
-            let next = page.next.filter(|next| next.height <= height);
-            if next.is_none() || items.len() >= options.limit {
-                return Ok(Some(Listing { items, next, height }));
-            }
-            after = next;
-        }
+        at: Option<Height>,
+    ) -> Result<Option<AccountStatus>, ReadError> {
+        self.value(&RecordKey::Status(account.clone(), asset.clone()), at).await
+    }
+
+    /// Lists the accounts that are frozen or closed, with their assets, in the order of [`Self::accounts`].
+    pub async fn statuses(
+        &self,
+        options: &ReadOptions<Vec<u8>>,
+    ) -> Result<Listing<(Account, Name, AccountStatus), Vec<u8>>, ReadError> {
+        self.list(RecordKey::STATUSES, options, |key, value| match key {
+            RecordKey::Status(account, asset) => Some((account, asset, value)),
+            _ => None,
+        })
+        .await
+    }
+
+    /// Reads the issuer who has taken the asset over, now or after the block `at`. `None` if it has its first issuer.
+    pub async fn later_issuer(&self, asset: &Name, at: Option<Height>) -> Result<Option<Account>, ReadError> {
+        self.value(&RecordKey::Issuer(asset.clone()), at).await
+    }
+
+    /// Reads the account that may take the asset over.
+    pub async fn nominee(&self, asset: &Name) -> Result<Option<Account>, ReadError> {
+        self.value(&RecordKey::Nominee(asset.clone()), None).await
+    }
+
+    /// Reads the sum of the refunds of a payment. `None` if it has none.
+    pub async fn refunded(&self, payment: &InstructionId) -> Result<Option<Amount>, ReadError> {
+        self.value(&RecordKey::Refunded(payment.clone()), None).await
+    }
+
+    /// Whether issuers may freeze accounts and order transfers in this namespace.
+    pub async fn has_controls(&self) -> Result<bool, ReadError> {
+        let (system, key) = (system_namespace(), controls_key(&self.namespace));
+        Ok(self
+            .client
+            .read_entry(&system, key.key(), None, self.timeout)
+            .await?
+            .0
+            .is_some())
+    }
+
+    /// Reads the issuer's balance, and returns the action with which the nominee `to` takes it on. `None` if the asset
+    /// is not defined. Any payment from or to the issuer outdates it: call this again after `issuer_mismatch`.
+    pub async fn take_over(&self, asset: &Name, to: Account) -> Result<Option<AssetAction>, ReadError> {
+        let Some(found) = self.asset(asset).await? else {
+            return Ok(None);
+        };
+        let (from, limit) = (found.issuer().clone(), found.definition.cap.unwrap_or(Amount::MAX));
+        let balance = self.balance(&from, asset, None).await?.ok_or(ReadError::Mismatch)?;
+        let issued = Amount::new(balance.value.available.unsigned_abs()).ok();
+        Ok(Some(AssetAction::TakeOver {
+            from,
+            to,
+            issued,
+            limit,
+        }))
+    }
+
+    async fn value<T: Serialize + DeserializeOwned>(
+        &self,
+        key: &RecordKey,
+        at: Option<Height>,
+    ) -> Result<Option<T>, ReadError> {
+        Ok(self.read(&self.balances, key, at).await?.map(|found| found.value))
     }
 
     async fn read<T: Serialize + DeserializeOwned>(

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::connection::NodeConnection;
 use super::remote_node::AttemptError;
 use crate::ClientSettings;
-use crate::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CloseCode};
+use crate::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CLIENT_ALPN_3, CloseCode};
 use crate::transport::connect::{OutgoingSockets, first_to_connect};
 use crate::transport::quic;
 use crate::transport::quic::ConnectionTimeouts;
@@ -68,7 +68,9 @@ impl Dialler {
     }
 
     async fn handshake(&self, address: SocketAddr, key: PublicKey) -> Result<quinn::Connection, AttemptError> {
-        let tls = self.identity.client_offering(key, &[CLIENT_ALPN_2, CLIENT_ALPN]);
+        let tls = self
+            .identity
+            .client_offering(key, &[CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN]);
         let (crypto, unexpected_key) = tls.map_err(unreachable)?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(Arc::new(quic::client_config(ConnectionTimeouts {

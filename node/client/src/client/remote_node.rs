@@ -16,7 +16,7 @@ use super::connection::{NodeConnection, NodeConnectionError, OverloadPolicy};
 use super::dial::{Dialler, to_attempt_error};
 use super::throttle::Throttle;
 use crate::Endpoint;
-use crate::protocol::{AnyRequestBody, CLIENT_ALPN_2, CloseCode, RETRY_AFTER_MS, Rejection, RequestBody, ResponseBody};
+use crate::protocol::{AnyRequestBody, CloseCode, RETRY_AFTER_MS, Rejection, RequestBody, ResponseBody};
 use crate::transport::tls::negotiated_protocol;
 
 /// Why an attempt at one node got no response.
@@ -47,8 +47,8 @@ pub(crate) struct EncodedRequest {
     is_long_poll: bool,
     /// Whether it submits a transaction.
     is_submission: bool,
-    /// Whether only a node that speaks `quipu-client/2` can decode it.
-    is_extended: bool,
+    /// See [`AnyRequestBody::required_protocols`].
+    protocols: &'static [&'static [u8]],
     /// What to do if too many requests to the node are in flight.
     overload_policy: OverloadPolicy,
     /// Multiplies the request timeout.
@@ -63,7 +63,7 @@ impl EncodedRequest {
             bytes: body.encode(),
             is_long_poll: body.is_long_poll(),
             is_submission: matches!(body, AnyRequestBody::Base(RequestBody::Submit { .. })),
-            is_extended: matches!(body, AnyRequestBody::Extended(_)),
+            protocols: body.required_protocols(),
             overload_policy: match body {
                 // Leader discovery must not queue behind the requests that it would redirect.
                 AnyRequestBody::Base(RequestBody::Status) => OverloadPolicy::Bypass,
@@ -142,9 +142,14 @@ impl RemoteNode {
             // Boxed, so that the large connect future does not enlarge the future of every request.
             None => Box::pin(self.link(dialler)).await?,
         };
-        if request.is_extended && negotiated_protocol(&connection.connection).as_deref() != Some(CLIENT_ALPN_2) {
-            let detail = "it runs an older release, and this request needs quipu-client/2";
-            return Err(AttemptError::Protocol(detail.to_owned()));
+        if let Some(oldest) = request.protocols.first()
+            && !negotiated_protocol(&connection.connection).is_some_and(|name| request.protocols.contains(&&*name))
+        {
+            let detail = format!(
+                "it runs an older release, and this request needs {}",
+                oldest.escape_ascii()
+            );
+            return Err(AttemptError::Protocol(detail));
         }
         let timeout = (!request.is_long_poll).then(|| {
             dialler

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
-use quipu_ledger::asset::{AssetAction, InstructionId, instructions_in};
+use quipu_ledger::asset::{Account, AccountStatus, AssetAction, Instruction, InstructionId, instructions_in};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::policy::{Detail, Name, Owner};
@@ -17,6 +17,9 @@ use crate::backoff::Backoff;
 use crate::protocol::{Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable};
 use crate::{Asset, Client, ClientError, FailureCheck, ReadError};
 
+/// The index of the issuer's guard in a transaction of [`Writer::instruct`].
+const ISSUER_GUARD: u32 = 3;
+
 /// A client together with the member's key that signs its transactions.
 #[derive(Clone, Debug)]
 pub struct Writer {
@@ -24,6 +27,7 @@ pub struct Writer {
     key: SecretKey,
     network: NetworkId,
     timeout: Duration,
+    memo: Vec<u8>,
 }
 
 /// The transaction that applied the operations, as a node reports it.
@@ -103,26 +107,54 @@ impl Client {
             key: key.clone(),
             network,
             timeout,
+            memo: Vec::new(),
         }
     }
 }
 
 impl Writer {
+    /// Returns a writer whose transactions have this memo, of at most 1,024 bytes. Statements show it as the reference.
+    #[must_use]
+    pub fn with_memo(&self, memo: impl Into<Vec<u8>>) -> Self {
+        let memo = memo.into();
+        Self { memo, ..self.clone() }
+    }
+
     /// Submits one instruction with its guards. `id` is among the ids of the acting owner. For a void, that is the
-    /// payee's owner if the signer acts for it, and otherwise the signer, who can void only an expired hold. It is safe
-    /// to repeat the call after any error: an id pays at most once.
+    /// payee's owner if the signer acts for it, else the issuer's if the signer acts for that and the payer is frozen,
+    /// and otherwise the signer, who can void only an expired hold. It is safe to repeat the call after any error: an
+    /// id pays at most once.
     ///
     /// # Errors
     /// [`WriteError`].
     pub async fn instruct(&self, asset: &Asset, id: Name, action: AssetAction) -> Result<Applied, WriteError> {
         let instruction = asset.instruction(action);
+        let result = self.instruct_once(asset, &id, &instruction).await;
+        // The issuer may have changed since the caller read the asset. The issuer's own actions are not sent again,
+        // because they would get an id of another owner.
+        let is_by_issuer = instruction.action.needs_level_4() && instruction.acting_owner().is_none();
+        let outdated = Reason::RequirementFailed {
+            operation: ISSUER_GUARD,
+        };
+        if !is_by_issuer && matches!(result, Err(WriteError::Failed { reason, .. }) if reason == outdated) {
+            let asset = asset.refreshed(&self.client, self.timeout).await?;
+            return Box::pin(self.instruct_once(&asset, &id, &instruction)).await;
+        }
+        result
+    }
+
+    async fn instruct_once(&self, asset: &Asset, id: &Name, instruction: &Instruction) -> Result<Applied, WriteError> {
         let owner = match &instruction.action {
-            AssetAction::Void { to, .. } => self.voiding_owner(&to.owner).await?,
-            _ => instruction.acting_owner().cloned(),
+            AssetAction::Void { from, to, .. } => self.voiding_owner(asset, from, &to.owner).await?,
+            _ => Some(instruction.acting_owner().unwrap_or(&asset.issuer().owner).clone()),
         };
         let owner = owner.ok_or_else(|| WriteError::Unsigned("the instruction has no acting owner".to_owned()))?;
-        let put = instruction.to_put(asset.namespace(), &InstructionId { owner, id });
-        self.apply(&[&[put][..], asset.guards()].concat()).await
+        let put = instruction.to_put(asset.namespace(), &InstructionId { owner, id: id.clone() });
+        let issuer = asset
+            .issuer_guard()
+            .filter(|_| !matches!(instruction.action, AssetAction::TakeOver { .. }));
+        self.apply(&[&[put][..], asset.guards(), issuer.as_slice()].concat())
+            .await
     }
 
     /// Submits `operations` as one atomic transaction, and waits for its outcome.
@@ -171,12 +203,25 @@ impl Writer {
     }
 
     /// The owner under whose ids the signer voids a hold for `payee`. `None` if the signer's name is too long for one.
-    async fn voiding_owner(&self, payee: &Owner) -> Result<Option<Owner>, ReadError> {
+    async fn voiding_owner(&self, asset: &Asset, payer: &Account, payee: &Owner) -> Result<Option<Owner>, ReadError> {
         let membership = self.client.membership(self.timeout).await?;
-        Ok(match membership.member(&self.key.public()) {
-            Some(signer) if !payee.is_represented_by(signer) => Name::new(signer.name.as_str()).ok().map(Owner::Member),
-            _ => Some(payee.clone()),
-        })
+        let Some(signer) = membership
+            .member(&self.key.public())
+            .filter(|signer| !payee.is_represented_by(signer))
+        else {
+            return Ok(Some(payee.clone()));
+        };
+        let issuer = &asset.issuer().owner;
+        if issuer.is_represented_by(signer)
+            && let Some(assets) = self.client.assets(asset.namespace(), self.timeout).await?
+            && assets
+                .status(payer, asset.name(), None)
+                .await?
+                .is_some_and(AccountStatus::is_frozen)
+        {
+            return Ok(Some(issuer.clone()));
+        }
+        Ok(Name::new(signer.name.as_str()).ok().map(Owner::Member))
     }
 
     /// Signs and submits.
@@ -219,7 +264,7 @@ impl Writer {
             nonce: random::bytes().map_err(|error| WriteError::Unsigned(error.to_string()))?,
             expires_at,
             operations: operations.to_vec(),
-            memo: Vec::new(),
+            memo: self.memo.clone(),
         };
         let signed = SignedTransaction::sign(body, &self.key);
         let signed = signed.map_err(|error| WriteError::Unsigned(error.to_string()))?;

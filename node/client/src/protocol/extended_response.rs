@@ -5,7 +5,7 @@
 //! as the opaque bytes of [`ResponseBody::Proof`]. Failures are still [`ResponseBody::Unavailable`].
 
 use quipu_crypto::id::{Height, Slot};
-use quipu_ledger::asset::Posting;
+use quipu_ledger::asset::{Posting, StatementLine};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{Governance, Level};
 use quipu_ledger::operation::{Namespace, Version};
@@ -34,6 +34,8 @@ pub enum ExtendedResponseBody {
     ShardPage(ShardPage),
     /// A number of keys, and the last of them if there may be more.
     KeyCount(u64, Option<ByteBuf>),
+    /// One page of lines, or `None` if the account was never opened.
+    StatementLines(Option<StatementLinesPage>),
 }
 
 /// One page of the keys that a shard has in some of its buckets.
@@ -80,6 +82,17 @@ pub struct NodeLevels {
 pub struct StatementPage {
     /// The postings, oldest first.
     pub postings: Vec<Posting>,
+    /// The `after` for the next page, or `None` on the last page.
+    pub next: Option<Version>,
+    /// The height of the last executed block.
+    pub height: Height,
+}
+
+/// Like [`StatementPage`], with references.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatementLinesPage {
+    /// The lines, in the requested order.
+    pub lines: Vec<StatementLine>,
     /// The `after` for the next page, or `None` on the last page.
     pub next: Option<Version>,
     /// The height of the last executed block.

@@ -1,13 +1,13 @@
 //! Requests that were added after `quipu-client/1`. [`RequestBody`] cannot gain variants, because applications match on
 //! it.
 //!
-//! A client offers both ALPNs, and the node picks the newest that it knows. `quipu-client/2` is `/1` with one more kind
+//! A client offers all ALPNs, and the node picks the newest that it knows. `quipu-client/2` is `/1` with one more kind
 //! of request: its number, the byte [`EXTENSION_TAG`] in place of the variant of [`RequestBody`], and an
 //! [`ExtendedRequestBody`]. A client sends that only if `/2` was negotiated, because a node closes the connection on a
 //! request that it cannot decode. For the same reason, a variant that is added after a release needs another ALPN.
 
 use quipu_crypto::id::Height;
-use quipu_ledger::asset::Account;
+use quipu_ledger::asset::{Account, StatementFilter};
 use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::governance::Level;
 use quipu_ledger::operation::{Namespace, Version};
@@ -21,6 +21,8 @@ use super::{Consistency, MAX_REQUEST_BYTES, Request, RequestBody, SyncRequest};
 
 /// ALPN of client connections that also carry [`ExtendedRequestBody`].
 pub const CLIENT_ALPN_2: &[u8] = b"quipu-client/2";
+/// ALPN of client connections that also carry [`ExtendedRequestBody::StatementLines`].
+pub const CLIENT_ALPN_3: &[u8] = b"quipu-client/3";
 /// Marks an extended request. No variant of [`RequestBody`] has this index.
 const EXTENSION_TAG: u8 = 0x7f;
 
@@ -99,6 +101,25 @@ pub enum ExtendedRequestBody {
         /// Counts only the stored keys after this one. Pass the key from the previous response.
         after: Option<ByteBuf>,
     },
+    /// Like [`Self::Statement`], but with references, filters and the kinds of level 4. It needs [`CLIENT_ALPN_3`].
+    StatementLines {
+        /// A namespace with the assets policy.
+        namespace: Namespace,
+        /// The account whose lines to list.
+        account: Account,
+        /// The account's asset.
+        asset: Name,
+        /// The lines to list, and their order.
+        filter: StatementFilter,
+        /// Lists only the transactions that follow this one in that order.
+        after: Option<Version>,
+        /// Lists only the blocks up to this height.
+        at: Option<Height>,
+        /// As in [`Self::Statement`].
+        limit: u32,
+        /// The consistency level.
+        consistency: Consistency,
+    },
 }
 
 /// A request body of either protocol version.
@@ -127,6 +148,15 @@ impl AnyRequestBody {
                 Ok((number, EXTENSION_TAG, call)) => Ok((number, Self::Extended(call))),
                 _ => Err(error),
             },
+        }
+    }
+
+    /// The ALPNs under which a node can decode the request, oldest first, or none if every node can.
+    pub(crate) const fn required_protocols(&self) -> &'static [&'static [u8]] {
+        match self {
+            Self::Base(_) => &[],
+            Self::Extended(ExtendedRequestBody::StatementLines { .. }) => &[CLIENT_ALPN_3],
+            Self::Extended(_) => &[CLIENT_ALPN_2, CLIENT_ALPN_3],
         }
     }
 

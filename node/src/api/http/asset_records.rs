@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use quipu_client::protocol::{Consistency, Entry, ExtendedRequestBody, MAX_PAGE_ENTRIES, ResponseBody};
 use quipu_crypto::id::Height;
-use quipu_ledger::asset::{Account, AssetDefinition, Balance, Decimals, RecordKey};
+use quipu_ledger::asset::{Account, AccountStatus, AssetDefinition, Balance, Decimals, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::{Name, Policy};
 use quipu_ledger::range::KeyRange;
+use quipu_ledger::system::{controls_key, system_namespace};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -28,7 +29,7 @@ pub(super) struct AssetView {
     asset: String,
     /// The number of decimal places, from 0 to 18.
     decimals: Number,
-    /// The issuer's account. Any writer of the namespace can define an asset, so check it before you trust one.
+    /// The current issuer's account. Any writer of the namespace can define an asset, so check it before you trust one.
     issuer: String,
     /// The most that may be issued; null if there is no limit.
     cap: Option<Decimal>,
@@ -40,6 +41,13 @@ pub(super) struct AssetView {
     record_key: String,
     /// The position of the transaction that defined the asset.
     version: TransactionPosition,
+    /// The encoded account of the issuer in hex, which the issuer's guard requires; null while the asset has never been
+    /// taken over.
+    issuer_record: Option<String>,
+    /// The account that may take over as the issuer.
+    nominee: Option<String>,
+    /// Whether the issuer may freeze accounts and order transfers from them.
+    controls: bool,
 }
 
 /// An account and its balance.
@@ -60,6 +68,8 @@ pub struct AccountView {
     /// The position of the transaction that last changed the balance.
     #[schema(value_type = TransactionPosition)]
     version: Option<TransactionPosition>,
+    /// `active`, `debits_frozen`, `frozen` or `closed`.
+    status: &'static str,
 }
 
 /// A namespace that has the assets policy.
@@ -188,38 +198,51 @@ impl AssetNamespace {
         asset: &Name,
         (definition, version): (AssetDefinition, Version),
     ) -> Result<AssetView, Problem> {
+        let [later, nominee] = [RecordKey::Issuer, RecordKey::Nominee].map(|key| codec::encode(&key(asset.clone())));
+        let later = records
+            .get::<Account>(&self.balances, &later)?
+            .map(|(issuer, _)| issuer);
+        let nominee: Option<Account> = records.get_deletable(&self.balances, &nominee)?;
+        let account = later.as_ref().unwrap_or(&definition.issuer);
         let (issuer, _) = self
-            .balance(records, &definition.issuer, asset)?
+            .balance(records, account, asset)?
             .ok_or_else(|| Problem::new(INTERNAL, format!("the issuer of '{asset}' has no account")))?;
         let issued = issuer.available.saturating_add(issuer.held).saturating_neg();
         Ok(AssetView {
             namespace: self.name.to_string(),
             asset: asset.as_str().to_owned(),
             decimals: definition.decimals.into(),
-            issuer: definition.issuer.to_text(&self.membership),
+            issuer: account.to_text(&self.membership),
             cap: definition.cap.map(|cap| Decimal::new(definition.decimals, cap.units())),
             issued: Decimal::new(definition.decimals, issued),
             definition: hex::encode(codec::encode(&definition)),
             record_key: hex::encode(codec::encode(&RecordKey::Asset(asset.clone()))),
             version: version.into(),
+            issuer_record: later.map(|issuer| hex::encode(codec::encode(&issuer))),
+            nominee: nominee.map(|nominee| nominee.to_text(&self.membership)),
+            controls: records
+                .get::<()>(&system_namespace(), controls_key(&self.name).key())?
+                .is_some(),
         })
     }
 
     pub(super) fn account_view(
         &self,
+        records: &Records<'_>,
         account: &Account,
         asset: &Name,
         decimals: Decimals,
         (balance, version): (Balance, Version),
-    ) -> AccountView {
+    ) -> Result<AccountView, Problem> {
         let mut view = AccountView::new(&self.name, account, asset, decimals, balance, &self.membership);
         view.version = Some(version.into());
-        view
+        let status = codec::encode(&RecordKey::Status(account.clone(), asset.clone()));
+        Ok(view.with_status(records.get_deletable(&self.balances, &status)?))
     }
 }
 
 impl AccountView {
-    /// The view of a balance, with a null `version`. `membership` shortens the names of owners.
+    /// The view of an active account, with a null `version`. `membership` shortens the names of owners.
     pub fn new(
         namespace: &Namespace,
         account: &Account,
@@ -238,7 +261,15 @@ impl AccountView {
             held: Decimal::new(decimals, balance.held),
             record_key: hex::encode(account_key(account, asset)),
             version: None,
+            status: AccountStatus::name(None),
         }
+    }
+
+    /// The same view with this status.
+    #[must_use]
+    pub const fn with_status(mut self, status: Option<AccountStatus>) -> Self {
+        self.status = AccountStatus::name(status);
+        self
     }
 }
 

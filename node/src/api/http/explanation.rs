@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 
 use quipu_client::protocol::Unavailable;
 use quipu_crypto::id::Height;
-use quipu_ledger::asset::{self, AssetDefinition, FoundInstruction, RecordKey};
+use quipu_ledger::asset::{self, Account, AssetAction, AssetDefinition, FoundInstruction, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Namespace, Operation, Version};
 use quipu_ledger::policy::{Detail, Name, Policy};
@@ -81,6 +81,7 @@ pub(super) fn explain(
             store: &service.store,
             view: service.store.view()?,
             assets: BTreeMap::new(),
+            issuers: BTreeMap::new(),
         };
         let explained = candidates.into_iter().map(|(version, instructions, is_refused)| {
             let detail = if is_refused { reader.detail(version)? } else { None };
@@ -91,12 +92,35 @@ pub(super) fn explain(
     })
 }
 
+/// The issuer who had taken over the instruction's asset before the transaction at `version`. `None` if there is none,
+/// or if the issuer has changed since and this node lacks that history.
+pub(super) fn later_issuer(
+    view: &ReadView<'_>,
+    found: &FoundInstruction,
+    version: Version,
+) -> Result<Option<Account>, StoreError> {
+    let Some(balances) = Policy::Assets.companion(&found.namespace) else {
+        return Ok(None);
+    };
+    let key = codec::encode(&RecordKey::Issuer(found.instruction.asset.clone()));
+    let value = match view.get(&balances, &key)? {
+        Some(record) if record.version >= version => match view.reverse_history(&balances, &key, Some(version), 1, 1) {
+            Err(error) if matches!(error, StoreError::NotHere { .. }) || error.is_archive_failure() => None,
+            page => page?.items.pop().and_then(|write| write.value),
+        },
+        record => record.map(|record| record.value),
+    };
+    Ok(value.and_then(|value| asset::decode(&value).ok()))
+}
+
 /// Reads each asset once for a whole block.
 struct ExplanationReader<'a> {
     store: &'a Store,
     view: ReadView<'a>,
     /// `None` if the namespace does not have the assets policy.
     assets: BTreeMap<(Namespace, Name), Option<KnownAsset>>,
+    /// The results of [`later_issuer`] since the last take-over among the transactions.
+    issuers: BTreeMap<(Namespace, Name), Option<Account>>,
 }
 
 struct KnownAsset {
@@ -123,8 +147,21 @@ impl ExplanationReader<'_> {
                 // A later definition is ignored, so that the answer does not depend on when it is asked for.
                 let definition = known.definition.as_ref().filter(|(_, defined)| *defined <= version);
                 found.definition = definition.map(|(definition, _)| definition.clone());
+                found.later_issuer = match self
+                    .issuers
+                    .entry((found.namespace.clone(), found.instruction.asset.clone()))
+                {
+                    Entry::Occupied(known) => known.get().clone(),
+                    Entry::Vacant(vacant) => vacant.insert(later_issuer(&self.view, &found, version)?).clone(),
+                };
                 confirmed.push(found);
             }
+        }
+        if confirmed
+            .iter()
+            .any(|found| matches!(found.instruction.action, AssetAction::TakeOver { .. }))
+        {
+            self.issuers.clear();
         }
         Ok(confirmed)
     }

@@ -1,6 +1,6 @@
 //! The JSON form of asset instructions.
 
-use quipu_ledger::asset::{self, Account, AssetAction, FoundInstruction};
+use quipu_ledger::asset::{self, Account, AccountStatus, Amount, AssetAction, FoundInstruction};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Owner;
@@ -19,19 +19,20 @@ pub(super) struct InstructionView {
     content: InstructionContent,
 }
 
-/// What an instruction asks for. A field is null if the kind does not have it.
+/// What an instruction asks for. A field is null or absent if the kind does not have it.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(super) struct InstructionContent {
     namespace: String,
     /// The owner for whom the sender acted. Each owner has its own ids.
     owner: String,
     id: String,
-    /// `define`, `open`, `transfer`, `hold`, `post` or `void`. An issue is a transfer from the issuer.
+    /// `define`, `open`, `transfer`, `hold`, `post`, `void`, `freeze`, `unfreeze`, `order`, `close`, `refund`,
+    /// `nominate` or `takeover`. An issue is a transfer from the issuer.
     kind: &'static str,
     asset: String,
-    /// The account that an `open` or a `define` creates.
+    /// The account that is created, frozen, unfrozen, closed or nominated.
     account: Option<String>,
-    /// The payer's account.
+    /// The payer's account. In a `takeover` it is the new issuer, who pays the amount issued to the old one.
     from: Option<String>,
     /// The payee's account.
     to: Option<String>,
@@ -52,6 +53,15 @@ pub(super) struct InstructionContent {
     cap: Option<Decimal>,
     /// The instruction in words, with control characters escaped.
     text: String,
+    /// The status that a `freeze`, an `unfreeze` or a `close` gives the account.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<&'static str>,
+    /// The id of the payment that a `refund` pays back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    original: Option<String>,
+    /// The owner of that id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    original_owner: Option<String>,
 }
 
 /// The `instructions` of a transaction, in the form of the HTTP API: an array, which is empty if there are none.
@@ -75,7 +85,7 @@ pub(super) fn instruction_views(found: &[FoundInstruction], membership: Option<&
 /// The accounts that an action names.
 #[derive(Clone, Copy, Default)]
 pub(super) struct NamedAccounts<'a> {
-    created: Option<&'a Account>,
+    subject: Option<&'a Account>,
     from: Option<&'a Account>,
     to: Option<&'a Account>,
 }
@@ -84,19 +94,28 @@ impl<'a> NamedAccounts<'a> {
     pub(super) fn of(action: &'a AssetAction) -> Self {
         let mut named = Self::default();
         match action {
-            AssetAction::Define(definition) => named.created = Some(&definition.issuer),
-            AssetAction::Open(account) => named.created = Some(account),
-            AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } | AssetAction::Post { payment, .. } => {
+            AssetAction::Define(definition) => named.subject = Some(&definition.issuer),
+            AssetAction::Open(account)
+            | AssetAction::Freeze(account, _)
+            | AssetAction::Close(account)
+            | AssetAction::Nominate(Some(account)) => named.subject = Some(account),
+            AssetAction::Transfer(payment)
+            | AssetAction::Hold { payment, .. }
+            | AssetAction::Post { payment, .. }
+            | AssetAction::Order(payment)
+            | AssetAction::Refund { payment, .. } => {
                 (named.from, named.to) = (Some(&payment.from), Some(&payment.to));
             }
-            AssetAction::Void { from, to, .. } => (named.from, named.to) = (Some(from), Some(to)),
+            AssetAction::Void { from, to, .. } | AssetAction::TakeOver { from: to, to: from, .. } => {
+                (named.from, named.to) = (Some(from), Some(to))
+            }
             _ => {}
         }
         named
     }
 
     pub(super) fn any(self, is_wanted: impl Fn(&Account) -> bool) -> bool {
-        [self.created, self.from, self.to].into_iter().flatten().any(is_wanted)
+        [self.subject, self.from, self.to].into_iter().flatten().any(is_wanted)
     }
 }
 
@@ -104,25 +123,41 @@ impl InstructionContent {
     pub(super) fn new(found: &FoundInstruction, membership: Option<&Membership>) -> Self {
         let mut found = found.clone();
         let action = &found.instruction.action;
-        let (mut cap, mut deadline) = (None, None);
-        let (kind, payment, hold) = match action {
+        let (mut cap, mut deadline, mut status, mut refunded) = (None, None, None, None);
+        let (kind, amount, hold) = match action {
             AssetAction::Define(definition) => {
                 // If the name is taken, the asset's definition is not the one that this instruction asks for.
                 found.definition = found.definition.take().map(|_| definition.clone());
                 cap = definition.cap.map(|cap| Decimal::new(definition.decimals, cap.units()));
+                found.later_issuer = None;
                 ("define", None, None)
             }
             AssetAction::Open(_) => ("open", None, None),
-            AssetAction::Transfer(payment) => ("transfer", Some(payment), None),
+            AssetAction::Transfer(payment) => ("transfer", Some(payment.amount), None),
             AssetAction::Hold {
                 payment,
                 deadline: time,
             } => {
                 deadline = Some((*time).into());
-                ("hold", Some(payment), None)
+                ("hold", Some(payment.amount), None)
             }
-            AssetAction::Post { hold, payment } => ("post", Some(payment), Some(hold)),
+            AssetAction::Post { hold, payment } => ("post", Some(payment.amount), Some(hold)),
             AssetAction::Void { hold, .. } => ("void", None, Some(hold)),
+            AssetAction::Freeze(_, scope) => {
+                status = Some(scope.map(AccountStatus::from));
+                (scope.map_or("unfreeze", |_| "freeze"), None, None)
+            }
+            AssetAction::Order(payment) => ("order", Some(payment.amount), None),
+            AssetAction::Close(_) => {
+                status = Some(Some(AccountStatus::Closed));
+                ("close", None, None)
+            }
+            AssetAction::Refund { original, payment } => {
+                refunded = Some(original);
+                ("refund", Some(payment.amount), None)
+            }
+            AssetAction::Nominate(_) => ("nominate", None, None),
+            AssetAction::TakeOver { issued, .. } => ("takeover", *issued, None),
             _ => ("unknown", None, None),
         };
         let definition = match action {
@@ -132,7 +167,7 @@ impl InstructionContent {
         let (named, text) = (NamedAccounts::of(action), |account| account_text(account, membership));
         let (decimals, units) = (
             definition.map(|definition| definition.decimals),
-            payment.map(|payment| payment.amount.units()),
+            amount.map(Amount::units),
         );
         Self {
             namespace: found.namespace.to_string(),
@@ -140,7 +175,7 @@ impl InstructionContent {
             id: found.id.id.as_str().to_owned(),
             kind,
             asset: found.instruction.asset.as_str().to_owned(),
-            account: named.created.map(text),
+            account: named.subject.map(text),
             from: named.from.map(text),
             to: named.to.map(text),
             amount: decimals
@@ -150,9 +185,12 @@ impl InstructionContent {
             deadline,
             hold: hold.map(|hold| hold.as_str().to_owned()),
             decimals: decimals.map(Number::from),
-            issuer: definition.map(|definition| text(&definition.issuer)),
+            issuer: definition.map(|definition| text(found.issuer().unwrap_or(&definition.issuer))),
             cap,
             text: found.to_string(),
+            status: status.map(AccountStatus::name),
+            original: refunded.map(|original| original.id.as_str().to_owned()),
+            original_owner: refunded.map(|original| owner_text(&original.owner, membership)),
         }
     }
 }
@@ -178,7 +216,7 @@ fn account_text(account: &Account, membership: Option<&Membership>) -> String {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use quipu_ledger::asset::{Amount, AssetDefinition, Instruction, InstructionId, Payment};
+    use quipu_ledger::asset::{AssetDefinition, Instruction, InstructionId, Payment};
     use quipu_ledger::operation::Namespace;
     use quipu_ledger::policy::Name;
 

@@ -2,7 +2,7 @@
 
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
-use quipu_ledger::governance::{policy_key, system_namespace};
+use quipu_ledger::governance::{Level, policy_key, system_namespace};
 use quipu_ledger::intent::IntentId;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::Policy;
@@ -105,7 +105,7 @@ impl Api {
 }
 
 impl Records<'_> {
-    /// Reads and decodes a record of a kind that is never deleted, which is any but a hold.
+    /// Reads and decodes a record of a kind that is never deleted, which is any but a hold, a status or a nominee.
     pub(super) fn get<T: Serialize + DeserializeOwned>(
         &self,
         namespace: &Namespace,
@@ -118,6 +118,19 @@ impl Records<'_> {
         })?;
         let decoded = entry.map(|entry| Ok((decode_record(&entry.value)?, entry.version)));
         decoded.transpose()
+    }
+
+    /// Reads and decodes a status or a nominee.
+    pub(super) fn get_deletable<T: Serialize + DeserializeOwned>(
+        &self,
+        namespace: &Namespace,
+        key: &[u8],
+    ) -> Result<Option<T>, Problem> {
+        if self.api.service.store.level_at(self.height) < Level::PAYMENTS {
+            return Ok(None);
+        }
+        let entry = self.read(|view| view.get_at(namespace, key, self.height))?;
+        entry.map(|entry| decode_record(&entry.value)).transpose()
     }
 
     /// The intent that has locked a record. Always `None` if the caller asked for a height.

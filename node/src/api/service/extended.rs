@@ -1,8 +1,8 @@
-//! Handlers for the requests of `quipu-client/2`.
+//! Handlers for the requests of `quipu-client/2` and `/3`.
 
 use quipu_client::protocol::{
-    ChainGovernance, Consistency, ExtendedRequestBody, ExtendedResponseBody, NodeLevels, ResponseBody, StatementPage,
-    Unavailable,
+    ChainGovernance, Consistency, ExtendedRequestBody, ExtendedResponseBody, NodeLevels, ResponseBody,
+    StatementLinesPage, StatementPage, Unavailable,
 };
 use quipu_ledger::operation::Version;
 use quipu_ledger::store::StoreError;
@@ -58,6 +58,29 @@ impl ClientService {
                         height: view.height(),
                     });
                     Ok(ExtendedResponseBody::Statement(page).to_response())
+                };
+                self.serve_read(consistency, read).await
+            }
+            ExtendedRequestBody::StatementLines {
+                namespace,
+                account,
+                asset,
+                filter,
+                after,
+                at,
+                limit,
+                consistency,
+            } => {
+                let read = || {
+                    let (view, limit) = (self.store.view()?, clamp_page_size(limit));
+                    let cursor = (after, at.unwrap_or_else(|| view.height()));
+                    let page = view.statement_lines(&namespace, (&account, &asset), filter, cursor, limit)?;
+                    let page = page.map(|page| StatementLinesPage {
+                        lines: page.items,
+                        next: page.next,
+                        height: view.height(),
+                    });
+                    Ok(ExtendedResponseBody::StatementLines(page).to_response())
                 };
                 self.serve_read(consistency, read).await
             }

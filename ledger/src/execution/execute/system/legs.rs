@@ -8,9 +8,10 @@ use crate::chain::membership::Member;
 use crate::chain::operation::{Namespace, Operation};
 use crate::chain::state::StateKey;
 use crate::chain::system::system_key;
+use crate::encoding::codec;
 use crate::execution::execute::rights::check_operation;
 use crate::execution::execute::rule::{Rule, RuleContext};
-use crate::execution::governance::NamespaceKind;
+use crate::execution::governance::{Level, NamespaceKind};
 
 /// The rules and the keys of the legs on this ledger.
 pub(super) struct LegsRule {
@@ -18,7 +19,7 @@ pub(super) struct LegsRule {
     operations: Vec<(StateKey, Option<Rule>)>,
     /// The keys to lock, sorted. Empty if the ledger has never been linked, and so has no locks.
     locked: Vec<StateKey>,
-    /// The owner records that say who may lock them.
+    /// The owner records and statuses that say who may lock them.
     owners: Vec<StateKey>,
 }
 
@@ -27,12 +28,15 @@ impl LegsRule {
         let (here, governance) = (context.header.network, context.governance);
         let operations = intent.operations_on(here).map(|operation| {
             let key = StateKey::new(operation.namespace(), operation.key());
-            (key, Rule::of_namespace(operation, governance))
+            (key, Rule::of_leg(operation, governance))
         });
         let locked = intent.locked_keys(here, &|namespace| governance.policy(namespace));
         Self {
             operations: operations.collect(),
-            owners: locked.iter().filter_map(|key| owner_record(key, context)).collect(),
+            owners: locked
+                .iter()
+                .filter_map(|key| owner_record(key, context).or_else(|| status_record(key, context)))
+                .collect(),
             locked: locked.into_iter().filter(|_| governance.is_linked()).collect(),
         }
     }
@@ -69,7 +73,8 @@ impl LegsRule {
         for key in &self.locked {
             // A local intent takes no locks, so it needs no more rights than a transaction.
             ensure(
-                intent.is_local() || may_lock(key, &signers, context, state),
+                intent.is_local()
+                    || may_lock(key, &signers, context, state) && !self.obstructs_issuer(key, context, state),
                 Detail::NoConsent,
             )?;
             ensure(!state.exists(&system_key(&lock_key(key))), Detail::Locked)?;
@@ -97,6 +102,34 @@ impl LegsRule {
         }
         Ok(())
     }
+
+    /// Whether one lock on `key` after another could keep the issuer from enforcing a freeze. That holds for a frozen
+    /// account, and for a hold that the legs only read. A leg that writes a hold also locks its payer.
+    fn obstructs_issuer(&self, key: &StateKey, context: RuleContext<'_>, state: &mut dyn TrialState) -> bool {
+        if let Some((_, RecordKey::Hold(_))) = level_4_record(key, context) {
+            let mut rules = self.operations.iter().filter_map(|(_, rule)| rule.as_ref());
+            return !rules.any(|rule| rule.keys.contains(key));
+        }
+        status_record(key, context).is_some_and(|status| asset::is_frozen(&state.record(&status)))
+    }
+}
+
+/// The namespace and the decoded `key`, if that is the key of an asset's record and the chain has level 4.
+fn level_4_record(key: &StateKey, context: RuleContext<'_>) -> Option<(Namespace, RecordKey)> {
+    let (namespace, governance) = (Namespace::new(key.namespace()).ok()?, context.governance);
+    let is_record = matches!(governance.kind(&namespace)?, NamespaceKind::Balances { .. });
+    (is_record && governance.level() >= Level::PAYMENTS).then_some((namespace, asset::decode(key.key()).ok()?))
+}
+
+/// The key of the status, if `key` is that of an account and the chain has level 4.
+fn status_record(key: &StateKey, context: RuleContext<'_>) -> Option<StateKey> {
+    let (balances, RecordKey::Account(account, asset)) = level_4_record(key, context)? else {
+        return None;
+    };
+    Some(StateKey::new(
+        &balances,
+        &codec::encode(&RecordKey::Status(account, asset)),
+    ))
 }
 
 /// Whether one of `signers` could write `key`. Otherwise any member could freeze any key by reading it in a leg.
@@ -114,7 +147,7 @@ fn may_lock(key: &StateKey, signers: &[&Member], context: RuleContext<'_>, state
                 Some(Ok(hold)) if context.header.time < hold.deadline => Some(hold.payment.to.owner),
                 _ => Some(id.owner),
             },
-            Ok(RecordKey::Asset(_)) | Err(_) => None,
+            _ => None,
         },
         _ => owner_record(key, context).and_then(|record| Owner::decode(&state.record(&record)?).ok()),
     };

@@ -1,4 +1,5 @@
-//! The rule of a governance request whose operations include its effects: links, rings, and the forced end of an intent.
+//! The rule of a governance request whose operations include its effects: links, rings, controls, and the forced end of
+//! an intent.
 
 use super::{KeySet, SystemRule, TrialState, link_key};
 use crate::applications::intent::{lock_prefix, open_prefix};
@@ -83,6 +84,10 @@ impl RequestRule {
                 ));
                 ensure(ring.is_valid_on(request.network), Detail::Malformed)
             }
+            GovernanceAction::AllowControls(namespace) => ensure(
+                context.governance.policy(namespace) == Some(Policy::Assets),
+                Detail::NotAssets,
+            ),
             GovernanceAction::SetPolicy(..) => Err(Detail::Malformed),
         };
         Ok(Self {

@@ -6,6 +6,7 @@
 
 mod computed;
 mod history_scan;
+mod key_history;
 mod shard_scan;
 mod state_scan;
 mod statement;
@@ -175,9 +176,18 @@ impl ReadView<'_> {
         records.status()?;
         let written = found.map(|(bytes, _)| decoded(Family::History, bytes, schema::decode_history_key(bytes)));
         let written = written.transpose()?.map_or(Height::ZERO, |(_, version)| version.height);
-        if let Err(unknown) = self.unknown_writes(&state_key)?.check(written, height) {
-            let unchanged = self.get(namespace, key)?.filter(|entry| entry.version.height <= height);
-            return unchanged.map(Some).ok_or(unknown);
+        let unknown_writes = self.unknown_writes(&state_key)?;
+        if let Err(unknown) = unknown_writes.check(written, height) {
+            // The current state has the answer if the key has not changed since.
+            let current = self.get(namespace, key)?;
+            let is_unchanged = match &current {
+                Some(entry) => entry.version.height <= height,
+                None => {
+                    unknown_writes.check(height.next(), self.height()).is_ok()
+                        && self.first_written(&state_key, height)?.is_none()
+                }
+            };
+            return if is_unchanged { Ok(current) } else { Err(unknown) };
         }
         let Some((bytes, value)) = found else {
             self.store.check_known(Height::ZERO, height)?;
@@ -196,57 +206,6 @@ impl ReadView<'_> {
     /// Checks that no height in `first..=last` awaits backfill.
     pub(crate) fn check_known(&self, first: Height, last: Height) -> Result<(), StoreError> {
         self.store.check_known(first, last)
-    }
-
-    /// Lists the writes to a key after version `after`, oldest first. A page has at most `limit` items, and ends once
-    /// their values hold `max_bytes`.
-    ///
-    /// # Errors
-    /// [`StoreError::NotHere`] if the answer depends on blocks that were pruned or not fetched yet. Other errors if a
-    /// record or block is corrupt.
-    pub fn history(
-        &self,
-        namespace: &Namespace,
-        key: &[u8],
-        after: Option<Version>,
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<Page<HistoryItem, Version>, StoreError> {
-        self.store
-            .check_known(after.map_or(Height::ZERO, |after| after.height), self.height())?;
-        let state_key = StateKey::new(namespace, key);
-        let first = after.map_or(Height::ZERO, |after| match after.position {
-            u32::MAX => after.height.next(),
-            _ => after.height,
-        });
-        self.unknown_writes(&state_key)?.check(first, self.height())?;
-        let prefix = schema::history_prefix(&state_key);
-        let after = after.map(|version| schema::history_key(&state_key, version));
-        let mut page = Page {
-            items: Vec::new(),
-            next: None,
-        };
-        let mut bytes = 0_usize;
-        let (mut old_values, deadline) = (OldValueReader::new(self.store), self.store.page_deadline());
-        let mut records = self.iterate(Family::History, bulk_read())?;
-        records.seek(after.as_ref().unwrap_or(&prefix));
-        while let Some((key, value)) = records.item().filter(|(key, _)| key.starts_with(&prefix)) {
-            if after.as_ref().is_some_and(|after| key == after.as_slice()) {
-                records.next();
-                continue;
-            }
-            if page.items.len() >= limit || bytes >= max_bytes || (deadline.has_passed() && !page.items.is_empty()) {
-                page.next = page.items.last().map(|item: &HistoryItem| item.version);
-                return Ok(page);
-            }
-            let (version, write) = self.decode_write(key, value)?;
-            let item = old_values.item(key, version, write)?;
-            bytes = bytes.saturating_add(item.value.as_ref().map_or(0, Vec::len));
-            page.items.push(item);
-            records.next();
-        }
-        records.status()?;
-        Ok(page)
     }
 
     /// Looks up the position and result of an executed transaction.

@@ -103,12 +103,13 @@ pub(in crate::api::http) async fn list(
     let prefix = key_prefix(RecordKey::ACCOUNTS, owner.as_ref());
     let is_wanted = |key: &RecordKey, _: &Entry| matches!(key, RecordKey::Account(_, of) if *of == asset);
     let page = namespace.list(&api, prefix, &query, &is_wanted).await?;
-    let (definition, _) = namespace.definition(&api.records(Some(page.height))?, &asset)?;
+    let records = api.records(Some(page.height))?;
+    let (definition, _) = namespace.definition(&records, &asset)?;
     let mut accounts = Vec::new();
     for (key, entry) in &page.records {
         if let RecordKey::Account(account, _) = key {
             let balance = (decode_record(&entry.value)?, entry.version);
-            accounts.push(namespace.account_view(account, &asset, definition.decimals, balance));
+            accounts.push(namespace.account_view(&records, account, &asset, definition.decimals, balance)?);
         }
     }
     let (next, height) = (page.next, page.height.into());
@@ -155,7 +156,7 @@ pub(in crate::api::http) async fn get(
         Problem::new(NOT_FOUND, detail).with_lock_holder(holder)
     })?;
     memory.json(&AccountAtHeight {
-        account: namespace.account_view(&account, &asset, definition.decimals, balance),
+        account: namespace.account_view(&records, &account, &asset, definition.decimals, balance)?,
         height: records.height.into(),
         in_doubt: holder.map(Digest::from),
     })

@@ -217,9 +217,13 @@ impl NameSearch<'_> {
             if let RecordKey::Account(account, asset) = decode_record(&entry.key)? {
                 let (definition, _) = namespace.definition(self.records, &asset)?;
                 let balance = (decode_record(&entry.value)?, entry.version);
-                matches
-                    .accounts
-                    .push(namespace.account_view(&account, &asset, definition.decimals, balance));
+                matches.accounts.push(namespace.account_view(
+                    self.records,
+                    &account,
+                    &asset,
+                    definition.decimals,
+                    balance,
+                )?);
             }
         }
         Ok(())

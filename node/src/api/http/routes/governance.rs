@@ -18,7 +18,8 @@ use crate::api::service::LinkRecords;
 /// The protocol level and the policies of the chain.
 #[derive(Debug, Serialize, ToSchema)]
 pub(in crate::api::http) struct GovernanceView {
-    /// The chain's protocol level. Policies need level 1, links and intents level 2, and shards level 3.
+    /// The chain's protocol level. Policies need level 1, links and intents level 2, shards level 3, and freezes
+    /// and refunds level 4.
     level: Number,
     /// False if a membership has listed the system namespace, which keeps the chain at level 0 for ever.
     upgradable: bool,

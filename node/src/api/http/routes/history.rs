@@ -5,7 +5,7 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, Unavailable, VersionEntry};
+use quipu_client::protocol::{Consistency, ResponseBody, Unavailable, VersionEntry};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::Member;
@@ -64,7 +64,7 @@ pub struct OriginView {
 /// A page of a key's history.
 #[derive(Debug, Serialize, ToSchema)]
 pub(in crate::api::http) struct HistoryPage {
-    /// The versions, oldest first.
+    /// The versions, oldest first unless `reverse` is set.
     entries: Vec<VersionView>,
     /// Pass this as `after` to get the next page; null on the last page.
     next: Option<String>,
@@ -84,12 +84,13 @@ pub(in crate::api::http) struct HistoryPage {
         ("after" = Option<String>, Query, pattern = r"^[0-9]+\.[0-9]+(-[0-9]+)?$",
             description = "The `next` of the previous page, or a version as HEIGHT.POSITION"),
         ("at" = Option<Number>, Query, description = "Only versions up to this height; default: all"),
+        ("reverse" = Option<bool>, Query, description = "Newest first; repeat it with each `after`"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
         ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
             description = "`linearizable` (default), or `local`, which may be stale"),
     ),
     responses(
-        (status = 200, description = "The versions, oldest first, with their transactions", body = HistoryPage),
+        (status = 200, description = "The versions, with their transactions", body = HistoryPage),
         (status = 404, description = "This node has pruned the required blocks or has not fetched them yet"),
     ),
 )]
@@ -101,12 +102,14 @@ pub(in crate::api::http) async fn history(
     let (namespace, key) = (params.namespace(2)?, params.segment(3, "key")?.to_vec());
     let cursor = PageCursor::from_params(&mut params, parse_version)?;
     let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
+    let reverse = params.take_parsed("reverse")?.unwrap_or(false);
     params.reject_unknown()?;
     let consistency = cursor.consistency(&api, consistency);
     let mut page = HistoryPageBuilder {
         api: &api,
         namespace,
         key,
+        reverse,
         remaining: limit,
         entries: Vec::new(),
         block: None,
@@ -114,7 +117,12 @@ pub(in crate::api::http) async fn history(
         bytes_listed: 0,
     };
     let deadline = api.service.store.page_deadline();
-    let (mut versions, mut next, executed) = page.read_batch(cursor.after, consistency).await?;
+    let end = cursor.at.filter(|_| reverse).map(|height| Version {
+        height,
+        position: u32::MAX,
+    });
+    let start = cursor.after.into_iter().chain(end).min();
+    let (mut versions, mut next, executed) = page.read_batch(start, consistency).await?;
     let height = cursor.at.unwrap_or(executed);
     if height > executed {
         return Err(not_executed(executed));
@@ -130,7 +138,11 @@ pub(in crate::api::http) async fn history(
         }
         tokio::task::yield_now().await;
         // This node has executed `height`, so the later batches need no confirmation by the leader.
-        (versions, next, _) = page.read_batch(next, Consistency::Local).await?;
+        (versions, next, _) = match page.read_batch(next, Consistency::Local).await {
+            // This node may lack older blocks. The next page then reports that.
+            Err(_) if reverse => break,
+            batch => batch?,
+        };
     }
     memory.json(&HistoryPage {
         entries: page.entries,
@@ -144,6 +156,7 @@ struct HistoryPageBuilder<'a> {
     api: &'a Api,
     namespace: Namespace,
     key: Vec<u8>,
+    reverse: bool,
     /// How many more entries the caller wants.
     remaining: u32,
     entries: Vec<VersionView>,
@@ -160,14 +173,17 @@ impl HistoryPageBuilder<'_> {
         after: Option<Version>,
         consistency: Consistency,
     ) -> Result<(Vec<VersionEntry>, Option<Version>, Height), Problem> {
-        let request = RequestBody::History {
-            namespace: self.namespace.clone(),
-            key: self.key.clone(),
-            after,
-            limit: self.remaining.min(BATCH_VERSIONS),
-            consistency,
-        };
-        match self.api.call(request).await? {
+        let (key, limit) = (
+            (&self.namespace, self.key.as_slice()),
+            self.remaining.min(BATCH_VERSIONS),
+        );
+        match self
+            .api
+            .service
+            .serve_history(key, (after, self.reverse), limit, consistency)
+            .await
+        {
+            ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
             ResponseBody::Versions { versions, next, height } => Ok((versions, next, height)),
             _ => Err(unexpected_response()),
         }

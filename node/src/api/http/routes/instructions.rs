@@ -2,16 +2,19 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use quipu_ledger::asset::{self, Instruction, InstructionId};
+use quipu_ledger::asset::{self, Amount, AssetAction, Instruction, InstructionId, RecordKey};
 use quipu_ledger::codec;
+use quipu_ledger::step::is_step;
 use quipu_ledger::store::StoreError;
+use quipu_ledger::transaction::SignedTransaction;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::state::unexpected_response;
 use crate::api::http::asset_records::AssetNamespace;
+use crate::api::http::explanation::later_issuer;
 use crate::api::http::instruction::InstructionContent;
-use crate::api::http::json::{Digest, Number, TransactionPosition};
+use crate::api::http::json::{Decimal, Digest, Number, Text, TransactionPosition};
 use crate::api::http::params::Params;
 use crate::api::http::problem::{NOT_FOUND, Problem};
 use crate::api::http::rate_limit::MemoryReservation;
@@ -32,6 +35,12 @@ pub(in crate::api::http) struct StoredInstruction {
     time: Option<Number>,
     /// The state was read as it was after this block.
     height: Number,
+    /// The memo of its transaction; null if that is empty, in an intent, or if this node does not have the block.
+    memo: Option<Text>,
+    /// The sum of the refunds of a transfer or a post; null for any other kind.
+    refunded: Option<Decimal>,
+    /// The key of that sum in `NAMESPACE.balance`, in hex. Its history lists the transactions of the refunds.
+    refunded_key: Option<String>,
 }
 
 /// Get an instruction by its id
@@ -72,7 +81,13 @@ pub(in crate::api::http) async fn get(
         })?;
     let put = instruction.to_put(&namespace.name, &id);
     let mut found = asset::instructions_in(&[put]).pop().ok_or_else(unexpected_response)?;
-    found.definition = Some(namespace.definition(&records, &instruction.asset)?.0);
+    let (definition, _) = namespace.definition(&records, &instruction.asset)?;
+    let is_refundable = matches!(instruction.action, AssetAction::Transfer(_) | AssetAction::Post { .. });
+    let refunded_key = codec::encode(&RecordKey::Refunded(id));
+    let refunded = records.get::<Amount>(&namespace.balances, &refunded_key)?;
+    let refunded = Decimal::new(definition.decimals, refunded.map_or(0, |(sum, _)| sum.units()));
+    found.definition = Some(definition);
+    found.later_issuer = records.read(|view| later_issuer(view, &found, version))?;
     let block = records.read(|_| match api.service.store.block(version.height) {
         Err(StoreError::NotHere { .. }) => Ok(None),
         // Clients read an instruction to learn whether a payment was made, and the state alone answers that.
@@ -81,6 +96,9 @@ pub(in crate::api::http) async fn get(
     })?;
     let position = usize::try_from(version.position).unwrap_or(usize::MAX);
     let transaction = block.as_ref().and_then(|block| block.transactions().get(position));
+    let body = transaction
+        .map(SignedTransaction::body)
+        .filter(|body| !body.memo.is_empty() && !is_step(&body.operations));
     memory.json(&StoredInstruction {
         content: InstructionContent::new(&found, Some(&namespace.membership)),
         value: hex::encode(codec::encode(&instruction)),
@@ -88,5 +106,8 @@ pub(in crate::api::http) async fn get(
         transaction: transaction.map(|transaction| transaction.id().into()),
         time: block.as_ref().map(|block| block.header().time.into()),
         height: records.height.into(),
+        memo: body.map(|body| body.memo.as_slice().into()),
+        refunded: is_refundable.then_some(refunded),
+        refunded_key: is_refundable.then(|| hex::encode(refunded_key)),
     })
 }

@@ -2,14 +2,15 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use quipu_ledger::asset::{Decimals, Posting};
+use quipu_crypto::id::TimeMs;
+use quipu_ledger::asset::{Decimals, Posting, StatementFilter, StatementLine};
 use quipu_ledger::membership::Membership;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::asset_records::AssetNamespace;
 use crate::api::http::cursor::PageCursor;
-use crate::api::http::json::{Decimal, Digest, Number, TransactionPosition, format_version, parse_version};
+use crate::api::http::json::{Decimal, Digest, Number, Text, TransactionPosition, format_version, parse_version};
 use crate::api::http::params::Params;
 use crate::api::http::problem::{NOT_FOUND, Problem};
 use crate::api::http::rate_limit::MemoryReservation;
@@ -26,7 +27,7 @@ pub struct PostingView {
     /// The owner who gave the instruction and chose its id.
     owner: String,
     id: String,
-    /// `transfer`, `hold`, `post` or `void`.
+    /// `transfer`, `hold`, `post` or `void`. From level 4 also `order` (by the issuer), `refund` or `takeover`.
     kind: &'static str,
     /// The other account of the payment or the hold.
     counterparty: String,
@@ -42,12 +43,18 @@ pub struct PostingView {
     held: Decimal,
     /// The sum of `available` and `held`.
     balance: Decimal,
+    /// The reference: the memo of the transaction. Null if that is empty, and for a payment in an intent.
+    memo: Option<Text>,
+    /// The id of the payment that a refund pays back.
+    original: Option<String>,
+    /// The owner of that id.
+    original_owner: Option<String>,
 }
 
 /// A page of a statement.
 #[derive(Debug, Serialize, ToSchema)]
 pub(in crate::api::http) struct PostingPage {
-    /// The postings, oldest first. A transaction is never split, so there can be more than `limit`.
+    /// The postings, in the requested order. A transaction is never split, so there can be more than `limit`.
     postings: Vec<PostingView>,
     /// Pass this as `after` to get the next page; null on the last page.
     next: Option<String>,
@@ -68,6 +75,9 @@ pub(in crate::api::http) struct PostingPage {
         ("after" = Option<String>, Query, pattern = r"^[0-9]+\.[0-9]+(-[0-9]+)?$",
             description = "The `next` of the previous page, or a version as HEIGHT.POSITION"),
         ("at" = Option<Number>, Query, description = "Only postings up to this height; default: all"),
+        ("since" = Option<Number>, Query, description = "Only from this time on, in milliseconds since the Unix epoch"),
+        ("until" = Option<Number>, Query, description = "Only before this time, in milliseconds since the Unix epoch"),
+        ("reverse" = Option<bool>, Query, description = "Newest first; repeat it with each `after`"),
         ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
         ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
             description = "`linearizable` (default), or `local`, which may be stale"),
@@ -85,6 +95,11 @@ pub(in crate::api::http) async fn get(
     let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
     let cursor = PageCursor::from_params(&mut params, parse_version)?;
     let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
+    let filter = StatementFilter {
+        since: params.take_parsed("since")?.map(TimeMs),
+        until: params.take_parsed("until")?.map(TimeMs),
+        reverse: params.take_parsed("reverse")?.unwrap_or(false),
+    };
     params.reject_unknown()?;
     let namespace = AssetNamespace::open(&api, namespace, cursor.at, cursor.consistency(&api, consistency)).await?;
     let account = names::account(&params.dotted_segment(5, "account")?, &namespace.membership)?;
@@ -92,15 +107,20 @@ pub(in crate::api::http) async fn get(
     let ((definition, _), height) = (namespace.definition(&records, &asset)?, records.height);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let page = records
-        .read(|view| view.statement(&namespace.name, &account, &asset, cursor.after, limit))?
+        .read(|view| {
+            view.statement_lines(
+                &namespace.name,
+                (&account, &asset),
+                filter,
+                (cursor.after, height),
+                limit,
+            )
+        })?
         .ok_or_else(|| Problem::new(NOT_FOUND, format!("the account '{account}' is not open in '{asset}'")))?;
-    let postings = page.items.iter().filter(|posting| posting.version.height <= height);
-    let next = page.next.filter(|next| next.height <= height);
+    let view = |line| PostingView::of_line(line, definition.decimals, &namespace.membership);
     memory.json(&PostingPage {
-        postings: postings
-            .map(|posting| PostingView::new(posting, definition.decimals, &namespace.membership))
-            .collect(),
-        next: next.map(|next| cursor.next(format_version(next), height)),
+        postings: page.items.iter().map(view).collect(),
+        next: page.next.map(|next| cursor.next(format_version(next), height)),
         height: height.into(),
     })
 }
@@ -123,6 +143,22 @@ impl PostingView {
             available: decimal(posting.available),
             held: decimal(posting.held),
             balance: decimal(posting.available.saturating_add(posting.held)),
+            memo: None,
+            original: None,
+            original_owner: None,
+        }
+    }
+
+    /// Like [`Self::new`], with the references.
+    pub fn of_line(line: &StatementLine, decimals: Decimals, membership: &Membership) -> Self {
+        Self {
+            memo: (!line.memo.is_empty()).then(|| line.memo.as_slice().into()),
+            original: line.original.as_ref().map(|original| original.id.as_str().to_owned()),
+            original_owner: line
+                .original
+                .as_ref()
+                .map(|original| original.owner.to_text(membership)),
+            ..Self::new(&line.posting, decimals, membership)
         }
     }
 }

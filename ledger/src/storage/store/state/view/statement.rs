@@ -1,11 +1,15 @@
 //! The statement of an account: the history of its balance, joined with the instructions that changed it.
 
+use quipu_crypto::id::{Height, TimeMs};
+
+use super::key_history::HistoryRange;
 use super::{HistoryItem, Page, ReadView};
 use crate::applications::asset::{
     self, Account, AssetAction, Balance, FoundInstruction, Instruction, InstructionId, Payment, Posting, PostingKind,
-    RecordKey,
+    RecordKey, StatementFilter, StatementLine,
 };
 use crate::applications::policy::{Name, Policy};
+use crate::applications::step::is_step;
 use crate::chain::block::Block;
 use crate::chain::operation::{Namespace, Version};
 use crate::chain::state::StateKey;
@@ -13,7 +17,6 @@ use crate::encoding::codec;
 use crate::execution::governance::{policy_key, system_namespace};
 use crate::storage::store::corrupt_record;
 use crate::storage::store::error::{RecordCorruption, StoreError};
-use crate::storage::store::log::missing_header;
 use crate::storage::store::schema::Family;
 
 /// A page ends once it has read this many bytes of transactions.
@@ -21,7 +24,7 @@ const MAX_BYTES_READ: usize = 32 * 1024 * 1024;
 
 impl ReadView<'_> {
     /// Lists the postings of an account after the transaction at `after`, oldest first. `None` if `namespace` has no
-    /// such account.
+    /// such account. Orders, refunds and take-overs are listed as transfers, for callers that know no other kind.
     ///
     /// A page ends with the transaction that brings it to `limit` postings, or earlier if it has read many blocks. Only
     /// `next` shows whether there are more.
@@ -36,6 +39,33 @@ impl ReadView<'_> {
         after: Option<Version>,
         limit: usize,
     ) -> Result<Option<Page<Posting, Version>>, StoreError> {
+        let (filter, cursor) = (StatementFilter::default(), (after, self.height()));
+        let page = self.statement_lines(namespace, (account, asset), filter, cursor, limit)?;
+        let plain = |StatementLine { mut posting, .. }| {
+            if let PostingKind::Order | PostingKind::Refund | PostingKind::TakeOver = posting.kind {
+                posting.kind = PostingKind::Transfer;
+            }
+            posting
+        };
+        Ok(page.map(|page| Page {
+            items: page.items.into_iter().map(plain).collect(),
+            next: page.next,
+        }))
+    }
+
+    /// Like [`Self::statement`], but with references and the true kinds. Lists the lines up to the height `at` that
+    /// pass `filter`, and follow `after` in its order.
+    ///
+    /// # Errors
+    /// Like [`Self::history`] or [`Self::reverse_history`].
+    pub fn statement_lines(
+        &self,
+        namespace: &Namespace,
+        (account, asset): (&Account, &Name),
+        filter: StatementFilter,
+        (after, at): (Option<Version>, Height),
+        limit: usize,
+    ) -> Result<Option<Page<StatementLine, Version>>, StoreError> {
         let key = codec::encode(&RecordKey::Account(account.clone(), asset.clone()));
         let Some(balances) = Policy::Assets.companion(namespace) else {
             return Ok(None);
@@ -52,10 +82,48 @@ impl ReadView<'_> {
         };
         // Before the policy, the companion was an ordinary namespace, and this key may have held anything.
         let policy = self.get(&system_namespace(), policy_key(namespace).key())?;
-        let after = after.max(policy.map(|policy| policy.version));
-        // The first version is the opening of the account, which is not a posting.
-        let history = self.history(&balances, &key, after, limit.saturating_add(1), usize::MAX)?;
-        reader.page(&history, limit).map(Some)
+        let (mut first, mut last) = (
+            policy.map_or(Height::ZERO, |policy| policy.version.height.next()),
+            at.min(self.height()),
+        );
+        if let Some(since) = filter.since {
+            first = first.max(self.last_before(since, false)?.next());
+        }
+        if let Some(until) = filter.until {
+            last = last.min(self.last_before(until, true)?);
+        }
+        let (heights, reverse) = (first..=last, filter.reverse);
+        reader
+            .page(
+                &HistoryRange {
+                    heights,
+                    after,
+                    reverse,
+                },
+                limit,
+            )
+            .map(Some)
+    }
+
+    /// The last executed block before `time`, or else block 0. If that may be one whose header awaits backfill,
+    /// `rounds_up` selects the highest candidate instead of the lowest.
+    fn last_before(&self, time: TimeMs, rounds_up: bool) -> Result<Height, StoreError> {
+        let (mut low, mut high, gap) = (Height::ZERO, self.height().next(), self.store.gap());
+        while low.next() < high {
+            let middle = Height(low.0.midpoint(high.0));
+            // Block times never fall, so the headers on either side of the gap bound those within it.
+            let known = match gap.filter(|gap| (gap.first..=gap.last.height).contains(&middle)) {
+                Some(gap) if rounds_up => gap.first.previous().unwrap_or(Height::ZERO),
+                Some(gap) => gap.last.height.next(),
+                None => middle,
+            };
+            if self.store.header(known)?.is_some_and(|header| header.time < time) {
+                low = middle;
+            } else {
+                high = middle;
+            }
+        }
+        Ok(low)
     }
 }
 
@@ -69,58 +137,64 @@ struct StatementReader<'r> {
 }
 
 impl StatementReader<'_> {
-    fn page(&self, history: &Page<HistoryItem, Version>, limit: usize) -> Result<Page<Posting, Version>, StoreError> {
-        let (mut items, mut last, mut bytes_read) = (Vec::new(), None, 0_usize);
-        let deadline = self.view.store().page_deadline();
-        for writes in history.items.chunk_by(|a, b| a.version.height == b.version.height) {
-            let mut cached: Option<Block> = None;
-            for write in writes {
-                if last.is_some() && (items.len() >= limit || bytes_read >= MAX_BYTES_READ || deadline.has_passed()) {
-                    return Ok(Page { items, next: last });
-                }
-                let height = write.version.height;
-                if cached.is_none() {
-                    cached = self.view.store().block(height)?;
-                    let transactions = cached.iter().flat_map(Block::transactions);
-                    bytes_read = transactions.fold(bytes_read, |sum, read| sum.saturating_add(read.bytes().len()));
-                }
-                items.extend(self.postings(write, cached.as_ref().ok_or_else(|| missing_header(height))?)?);
-                last = Some(write.version);
+    fn page(&self, range: &HistoryRange, limit: usize) -> Result<Page<StatementLine, Version>, StoreError> {
+        let (mut items, mut last_height, mut bytes_read, mut visited) = (Vec::new(), None, 0_usize, 0_usize);
+        let next = self.view.visit_history(&self.record, range, |write, block| {
+            if last_height.replace(write.version.height) != Some(write.version.height) {
+                let transactions = block.transactions().iter();
+                bytes_read = transactions.fold(bytes_read, |sum, read| sum.saturating_add(read.bytes().len()));
             }
-        }
-        let next = history.next;
+            let mut lines = self.lines(&write, block)?;
+            if !range.reverse {
+                lines.reverse();
+            }
+            items.extend(lines);
+            // A write can have no line: the opening of the account, or a take-over with nothing issued.
+            visited = visited.saturating_add(1);
+            Ok(items.len() >= limit || visited > limit || bytes_read >= MAX_BYTES_READ)
+        })?;
         Ok(Page { items, next })
     }
 
-    /// The postings of one transaction. The history has only the balance after it, so this works backwards from there.
-    fn postings(&self, write: &HistoryItem, block: &Block) -> Result<Vec<Posting>, StoreError> {
+    /// The lines of one transaction, newest first. The history has only the balance after it, so this works backwards.
+    fn lines(&self, write: &HistoryItem, block: &Block) -> Result<Vec<StatementLine>, StoreError> {
         let position = usize::try_from(write.version.position).ok();
         let transaction = position.and_then(|position| block.transactions().get(position));
         let balance = write.value.as_deref().and_then(|value| asset::decode(value).ok());
         let (transaction, mut balance): (_, Balance) = transaction.zip(balance).ok_or_else(|| self.corrupt())?;
-        let mut postings = Vec::new();
-        for found in asset::instructions_in(&transaction.body().operations).into_iter().rev() {
+        let (body, mut lines) = (transaction.body(), Vec::new());
+        let memo: &[u8] = if is_step(&body.operations) { &[] } else { &body.memo };
+        for found in asset::instructions_in(&body.operations).into_iter().rev() {
             let Some(change) = self.change(&found)? else { continue };
-            postings.push(Posting {
+            let posting = Posting {
                 version: write.version,
                 transaction: write.id,
                 time: block.header().time,
                 id: found.id.clone(),
                 kind: change.kind,
-                counterparty: change.counterparty.clone(),
+                counterparty: change.counterparty,
                 hold: change.hold.cloned(),
                 amount: change.amount,
                 held_change: change.held,
                 available: balance.available,
                 held: balance.held,
+            };
+            let original = match &found.instruction.action {
+                AssetAction::Refund { original, .. } => Some(original.clone()),
+                _ => None,
+            };
+            let memo = memo.to_vec();
+            lines.push(StatementLine {
+                posting,
+                memo,
+                original,
             });
             // Every intermediate value is below 10^38 in magnitude, so nothing saturates.
             let available_change = change.amount.saturating_sub(change.held);
             balance.available = balance.available.saturating_sub(available_change);
             balance.held = balance.held.saturating_sub(change.held);
         }
-        postings.reverse();
-        Ok(postings)
+        Ok(lines)
     }
 
     /// What an applied instruction did to the account, if anything.
@@ -128,20 +202,19 @@ impl StatementReader<'_> {
         if found.namespace != *self.namespace || found.instruction.asset != *self.asset {
             return Ok(None);
         }
-        let (kind, hold, from, to, paid) = match &found.instruction.action {
-            AssetAction::Define(_) | AssetAction::Open(_) => return Ok(None),
-            AssetAction::Transfer(Payment { from, to, amount }) => {
-                (PostingKind::Transfer, None, from, to, amount.units())
-            }
-            AssetAction::Hold { payment, .. } => (PostingKind::Hold, None, &payment.from, &payment.to, 0),
-            AssetAction::Post { hold, payment } => {
-                let Payment { from, to, amount } = payment;
-                (PostingKind::Post, Some(hold), from, to, amount.units())
-            }
-            AssetAction::Void { hold, from, to } => (PostingKind::Void, Some(hold), from, to, 0),
+        let (action, payment) = (&found.instruction.action, found.instruction.action.paid());
+        let (kind, from, to, paid) = match (action, &payment) {
+            (_, Some((kind, Payment { from, to, amount }))) => (*kind, from, to, amount.units()),
+            (AssetAction::Hold { payment, .. }, _) => (PostingKind::Hold, &payment.from, &payment.to, 0),
+            (AssetAction::Void { from, to, .. }, _) => (PostingKind::Void, from, to, 0),
+            _ => return Ok(None),
+        };
+        let hold = match action {
+            AssetAction::Post { hold, .. } | AssetAction::Void { hold, .. } => Some(hold),
+            _ => None,
         };
         let (counterparty, amount, held) = if from == self.account {
-            let held = match (&found.instruction.action, hold) {
+            let held = match (action, hold) {
                 (AssetAction::Hold { payment, .. }, _) => payment.amount.units(),
                 (_, Some(hold)) => self.held_amount(hold)?.saturating_neg(),
                 _ => 0,
@@ -154,7 +227,7 @@ impl StatementReader<'_> {
         };
         Ok(Some(Change {
             kind,
-            counterparty,
+            counterparty: counterparty.clone(),
             hold,
             amount,
             held,
@@ -184,7 +257,7 @@ impl StatementReader<'_> {
 /// The fields of a [`Posting`] that follow from its instruction.
 struct Change<'f> {
     kind: PostingKind,
-    counterparty: &'f Account,
+    counterparty: Account,
     hold: Option<&'f Name>,
     amount: i128,
     held: i128,
