@@ -10,11 +10,15 @@ set -eu
 
 passes='-Cpasses=function(sroa),cgscc(inline,function(sroa,early-cse,simplifycfg)),globaldce'
 # Inlining works within a codegen unit. An incremental build keeps its many units, so that it can reuse them.
-case "$*" in *" incremental="*) ;; *) passes="$passes -Ccodegen-units=1" ;; esac
+# With many units, LLVM's fast instruction selector miscompiles rayon's `collect`.
+case "$*" in
+    *" incremental="*) selector= ;;
+    *) passes="$passes -Ccodegen-units=1" selector=-Cllvm-args=-fast-isel ;;
+esac
 none=-Copt-level=0
 light="-Copt-level=0 $passes"
 # Level 1 adds a proper register allocator, for twice the speed and twice the compile time.
-medium="-Copt-level=1 -Cno-prepopulate-passes -Cllvm-args=-fast-isel $passes"
+medium="-Copt-level=1 -Cno-prepopulate-passes $selector $passes"
 
 case " $* " in
     *" --crate-type lib "*) kind=library ;;
