@@ -892,13 +892,13 @@ class Journal:
         return H("state root", le64(self.entries.count), frontier_root(self.entries), merkle_root(bits))
 
 
-# --- Section 21: protocol levels, policies and assets ---------------------------------------------------------------
+# --- Sections 21 and 25: protocol levels, policies and assets -------------------------------------------------------
 
-HIGHEST_LEVEL = 3
+HIGHEST_LEVEL = 4
 SYSTEM_NAMESPACE = "quipu.system"
 MAX_AMOUNT = 10**38 - 1
 COMPANION_SUFFIXES = {"owned": ".owner", "assets": ".balance"}
-NOT_PERMITTED_DETAILS = {"read_only", "no_owner", "not_owner", "not_approved", "wrong_network"}
+NOT_PERMITTED_DETAILS = {"read_only", "no_owner", "not_owner", "not_approved", "wrong_network", "no_controls"}
 
 
 def read_i128(source: Source) -> int:
@@ -927,18 +927,40 @@ Definition = structure(
     issuer=Account, decimals=only(u8, lambda decimals: decimals <= 18, "the number of decimals"), cap=option(Amount)
 )
 InstructionId = structure(owner=Owner, id=Name)
+LEVEL_1_ACTIONS = {
+    "define": Definition,
+    "open": Account,
+    "transfer": Payment,
+    "hold": structure(payment=Payment, deadline=u64),
+    "post": structure(hold=Name, payment=Payment),
+    "void": structure(hold=Name, payer=Account, payee=Account),
+}
+FROZEN_STATUSES = "debits_frozen", "frozen"
+AccountStatus = choice(*FROZEN_STATUSES, "closed")
+# What decodes below level 4, and in a leg at any level.
+Level1Instruction = structure(asset=Name, action=enum(**LEVEL_1_ACTIONS))
 Instruction = structure(
     asset=Name,
     action=enum(
-        define=Definition,
-        open=Account,
-        transfer=Payment,
-        hold=structure(payment=Payment, deadline=u64),
-        post=structure(hold=Name, payment=Payment),
-        void=structure(hold=Name, payer=Account, payee=Account),
+        **LEVEL_1_ACTIONS,
+        freeze=structure(account=Account, status=option(choice(*FROZEN_STATUSES))),
+        order=Payment,
+        close=Account,
+        refund=structure(original=InstructionId, payment=Payment),
+        nominate=option(Account),
+        take_over=structure(from_=Account, to=Account, issued=option(Amount), limit=Amount),
     ),
 )
-RecordKey = enum(asset=Name, account=structure(account=Account, asset=Name), hold=InstructionId)
+AccountKey = structure(account=Account, asset=Name)
+RecordKey = enum(
+    asset=Name,
+    account=AccountKey,
+    hold=InstructionId,
+    status=AccountKey,
+    issuer=Name,
+    nominee=Name,
+    refunded=InstructionId,
+)
 Balance = structure(available=i128, held=i128, credit_limit=option(Amount))
 OpenHold = structure(asset=Name, payment=Payment, deadline=u64)
 
@@ -1016,6 +1038,7 @@ class AssetBooks:
 
     def __init__(self, pending: PendingWrites, companion: str, asset: str, now: int) -> None:
         self.pending, self.companion, self.asset, self.now = pending, companion, asset, now
+        self.namespace = companion.removesuffix(COMPANION_SUFFIXES["assets"])
 
     def read(self, key: Any, kind: Kind) -> Any:
         """The decoded record under a record key, or None if it is absent."""
@@ -1034,6 +1057,37 @@ class AssetBooks:
         ensure(self.read(self.account_key(payment.payer), Balance), "unknown_payer")
         ensure(self.read(self.account_key(payment.payee), Balance), "unknown_payee")
 
+    def status(self, account: Any) -> Any:
+        """The account's status, or None if it is active. Below level 4, every account is active."""
+        return self.read(("status", (account, self.asset)), AccountStatus)
+
+    def issuer(self) -> Any:
+        """The current issuer's account."""
+        definition = self.read(("asset", self.asset), Definition)
+        ensure(definition, "unknown_asset")
+        return self.read(("issuer", self.asset), Account) or definition.issuer
+
+    def check_controls(self, owner: Any) -> None:
+        """Refuses a freeze or an order unless `owner` is the issuer's and the namespace allows controls."""
+        ensure(owner == self.issuer().owner, "not_owner")
+        ensure(self.pending.entry(SYSTEM_NAMESPACE, system_key("controls", self.namespace)), "no_controls")
+
+    def check_open(self, account: Any) -> None:
+        ensure(self.read(self.account_key(account), Balance), "unknown_account")
+        ensure(self.status(account) != "closed", "account_closed")
+
+    def check_may_pay(self, account: Any) -> None:
+        status = self.status(account)
+        ensure(status is None, "account_closed" if status == "closed" else "account_frozen")
+
+    def check_may_receive(self, account: Any) -> None:
+        if self.status(account) != "debits_frozen":
+            self.check_may_pay(account)
+
+    def check_statuses(self, payment: Any) -> None:
+        self.check_may_pay(payment.payer)
+        self.check_may_receive(payment.payee)
+
     def adjust(self, account: Any, add_available: int, add_held: int) -> None:
         """Adds to the two parts of an existing account's balance."""
         available, held, limit = self.read(self.account_key(account), Balance)
@@ -1041,6 +1095,10 @@ class AssetBooks:
         ensure(available >= -(limit or 0), "insufficient_funds" if limit is None else "cap_exceeded")
         ensure(max(available, held) <= MAX_AMOUNT, "overflow")
         self.write(self.account_key(account), Balance, (available, held, limit))
+
+    def pay(self, payment: Any) -> None:
+        self.adjust(payment.payer, -payment.amount, 0)
+        self.adjust(payment.payee, payment.amount, 0)
 
     def take_hold(self, name: str, payer: Any, payee: Any) -> tuple[int, int]:
         """Deletes an open hold, and returns its amount and its deadline."""
@@ -1063,12 +1121,13 @@ class AssetBooks:
             self.write(self.account_key(content), Balance, (0, 0, None))
         elif action == "transfer":
             self.check_accounts(content)
-            self.adjust(content.payer, -content.amount, 0)
-            self.adjust(content.payee, content.amount, 0)
+            self.check_statuses(content)
+            self.pay(content)
         elif action == "hold":
             payment, deadline = content
             self.check_accounts(payment)
             ensure(self.now < deadline, "deadline_passed")
+            self.check_statuses(payment)
             self.adjust(payment.payer, -payment.amount, payment.amount)
             self.write(("hold", instruction_id), OpenHold, (self.asset, payment, deadline))
         elif action == "post":
@@ -1076,23 +1135,90 @@ class AssetBooks:
             reserved, deadline = self.take_hold(content.hold, payer, payee)
             ensure(self.now < deadline, "deadline_passed")
             ensure(amount <= reserved, "exceeds_hold")
+            self.check_statuses(content.payment)
             self.adjust(payer, reserved - amount, -reserved)
             self.adjust(payee, amount, 0)
-        else:
+        elif action == "void":
             reserved, deadline = self.take_hold(*content)
-            ensure(instruction_id.owner == content.payee.owner or self.now >= deadline, "not_owner")
+            by_issuer = self.status(content.payer) in FROZEN_STATUSES and instruction_id.owner == self.issuer().owner
+            ensure(instruction_id.owner == content.payee.owner or self.now >= deadline or by_issuer, "not_owner")
             self.adjust(content.payer, reserved, -reserved)
+        else:
+            self.apply_level_4(instruction_id, action, content)
+
+    def apply_level_4(self, instruction_id: Any, action: str, content: Any) -> None:
+        """Runs the steps of an action of section 25."""
+        if action == "freeze":
+            self.check_controls(instruction_id.owner)
+            self.check_open(content.account)
+            self.write(("status", (content.account, self.asset)), AccountStatus, content.status)
+        elif action == "order":
+            self.check_controls(instruction_id.owner)
+            self.check_accounts(content)
+            ensure(self.status(content.payer) in FROZEN_STATUSES, "not_frozen")
+            self.check_may_receive(content.payee)
+            self.pay(content)
+        elif action == "close":
+            self.check_open(content)
+            self.check_may_pay(content)
+            ensure(self.read(self.account_key(content), Balance) == (0, 0, None), "account_not_empty")
+            self.write(("status", (content, self.asset)), AccountStatus, "closed")
+        elif action == "refund":
+            self.count_refund(*content)
+            self.apply(instruction_id, "transfer", content.payment)
+        elif action == "nominate":
+            ensure(instruction_id.owner == self.issuer().owner, "not_owner")
+            if content:
+                self.check_open(content)
+                ensure(content != self.issuer(), "same_account")
+            self.write(("nominee", self.asset), Account, content)
+        else:
+            self.take_over(content.from_, content.to, content.issued or 0, content.limit)
+
+    def count_refund(self, original: Any, refund: Any) -> None:
+        """Checks a refund against the payment with the id `original`, and adds it to what was refunded of that."""
+        entry = self.pending.entry(self.namespace, encode(InstructionId, original))
+        ensure(entry, "unknown_payment")
+        asset, (action, content) = decode(Instruction, entry[0])
+        ensure(action in ("transfer", "post"), "unknown_payment")
+        paid = content if action == "transfer" else content.payment
+        ensure((asset, paid.payer, paid.payee) == (self.asset, refund.payee, refund.payer), "refund_mismatch")
+        refunded = (self.read(("refunded", original), Amount) or 0) + refund.amount
+        ensure(refunded <= paid.amount, "exceeds_payment")
+        self.write(("refunded", original), Amount, refunded)
+
+    def take_over(self, old: Any, new: Any, issued: int, limit: int) -> None:
+        """Moves the negative balance and the limit from the old issuer's account to the nominee's."""
+        ensure(new == self.read(("nominee", self.asset), Account), "not_owner")
+        self.check_may_pay(old)
+        self.check_may_pay(new)
+        ensure(self.read(self.account_key(old), Balance) == (-issued, 0, limit), "issuer_mismatch")
+        self.write(self.account_key(old), Balance, (0, 0, None))
+        available, held, _ = self.read(self.account_key(new), Balance)
+        self.write(self.account_key(new), Balance, (available, held, limit))
+        self.adjust(new, -issued, 0)
+        self.write(("issuer", self.asset), Account, new)
+        self.write(("nominee", self.asset), Account, None)
+
+
+class SettlingBooks(AssetBooks):
+    """The books for the effects of an execute or a finish, which check no status."""
+
+    def check_statuses(self, payment: Any) -> None:
+        pass
 
 
 def acting_owner(action: str, content: Any) -> Any:
-    """The owner under whose ids an action must be given. None for a void, which any owner may attempt."""
+    """The owner under whose ids an action must be given. None if any owner may attempt it."""
     if action == "define":
         return content.issuer.owner
-    if action == "open":
+    if action in ("open", "close"):
         return content.owner
+    if action == "take_over":
+        return content.to.owner
     if action == "transfer":
         return content.payer.owner
-    if action == "hold":
+    if action in ("hold", "refund"):
         return content.payment.payer.owner
     return content.payment.payee.owner if action == "post" else None
 
@@ -1286,6 +1412,8 @@ class GovernedState(State):
         elif kind == ".owner":
             check_new_owner(operation, sender, in_force.membership, pending)
         elif kind == "assets":
+            if self.level < 4:
+                decode_or_refuse(Level1Instruction, operation.value)
             apply_instruction(operation, sender, self.header.time, pending)
         elif kind == "system":
             ensure(len(body.operations) == 1, "malformed")
@@ -1314,7 +1442,8 @@ class GovernedState(State):
         self.new_policies[name] = policy
 
 
-# A put that decodes as an instruction. `definition` is None unless the transaction has both guards.
+# A put that decodes as an instruction. `definition` is None unless the transaction has both guards. Its
+# `issuer` is the one that section 25 tells a reader to name, who need not be the first issuer.
 FoundInstruction = namedtuple("FoundInstruction", "operation namespace id instruction definition")
 
 
@@ -1330,10 +1459,21 @@ def guarded_definition(operations: list[Any], name: str, asset: str) -> Any:
     policy = SYSTEM_NAMESPACE, b"policy/" + name.encode(), ("value", encode(Policy, "assets"))
     if ("require", policy) not in operations:
         return None
-    record = name + COMPANION_SUFFIXES["assets"], encode(RecordKey, ("asset", asset))
+    return required_record(operations, name, ("asset", asset), Definition)
+
+
+def required_record(operations: list[Any], name: str, key: Any, value_kind: Kind) -> Any:
+    """The first value that decodes, among those that `operations` require of a record of the namespace `name`."""
+    record = name + COMPANION_SUFFIXES["assets"], encode(RecordKey, key)
     conditions = [each.condition for kind, each in operations if kind == "require" and each[:2] == record]
-    definitions = [decode_or_none(Definition, value) for kind, value in conditions if kind == "value"]
-    return next(filter(None, definitions), None)
+    values = [decode_or_none(value_kind, value) for kind, value in conditions if kind == "value"]
+    return next(filter(None, values), None)
+
+
+def later_issuer(operations: list[Any], name: str, instruction: Any) -> Any:
+    """The issuer that a take-over or an issuer guard shows for an instruction, or None."""
+    asset, (action, content) = instruction
+    return content.from_ if action == "take_over" else required_record(operations, name, ("issuer", asset), Account)
 
 
 def instructions_in(operations: list[Any]) -> Iterator[FoundInstruction]:
@@ -1344,6 +1484,8 @@ def instructions_in(operations: list[Any]) -> Iterator[FoundInstruction]:
         instruction_id, instruction = decode_or_none(InstructionId, put.key), decode_or_none(Instruction, put.value)
         if instruction_id and instruction:
             definition = guarded_definition(operations, put.namespace, instruction.asset)
+            if definition and (issuer := later_issuer(operations, put.namespace, instruction)):
+                definition = definition._replace(issuer=issuer)
             yield FoundInstruction(number, put.namespace, instruction_id, instruction, definition)
 
 
@@ -1997,10 +2139,11 @@ SystemRequest = structure(
         end_intent=structure(id=hash32, decision=Decision),
         shard=structure(namespace=namespace, ring=Ring, serving=BucketSet),
         set_ring=structure(namespace=namespace, ring=Ring),
+        allow_controls=structure(namespace=namespace),
     ),
 )
 ApprovedSystemRequest = structure(request=SystemRequest, approvals=approvals)
-SYSTEM_ACTION_LEVELS = {"link": 2, "unlink": 2, "end_intent": 2, "shard": 3, "set_ring": 3}
+SYSTEM_ACTION_LEVELS = {"link": 2, "unlink": 2, "end_intent": 2, "shard": 3, "set_ring": 3, "allow_controls": 4}
 
 SystemStep = enum(
     advance=structure(link=LedgerLink, header=Attested),
@@ -2107,8 +2250,8 @@ def decision_in(body: Any) -> tuple[Any, str] | None:
 
 
 def computed_keys(put: Any, to_lock: bool) -> list[bytes]:
-    """The records of an instruction that an intent locks, or else those on which a lock stops it."""
-    instruction_id, instruction = decode_or_none(InstructionId, put.key), decode_or_none(Instruction, put.value)
+    """The records of an instruction of level 1 that an intent locks, or else those on which a lock stops it."""
+    instruction_id, instruction = decode_or_none(InstructionId, put.key), decode_or_none(Level1Instruction, put.value)
     if not (instruction_id and instruction):
         return []
     asset, (action, content) = instruction
@@ -2128,6 +2271,21 @@ def computed_keys(put: Any, to_lock: bool) -> list[bytes]:
         accounts = accounts if to_lock else accounts[1:]
     records += [("account", (account, asset)) for account in accounts]
     return [encode(RecordKey, record) for record in records]
+
+
+def level_4_keys(put: Any) -> list[bytes]:
+    """The records on which a lock stops an instruction of level 4."""
+    instruction = decode_or_none(InstructionId, put.key) and decode_or_none(Instruction, put.value)
+    if not instruction:
+        return []
+    asset, (action, content) = instruction
+    if action in ("order", "take_over"):
+        accounts = content[:2]
+    elif action == "refund":
+        accounts = content.payment[:2]
+    else:
+        accounts = [content] if action == "close" else []
+    return [encode(RecordKey, ("account", (account, asset))) for account in accounts]
 
 
 def tag_of(key: bytes) -> bytes:
@@ -2206,7 +2364,7 @@ def check_shard_proof(data: bytes, zero: Block, trust: Any = None) -> tuple[int,
 
 
 class LinkedState(GovernedState):
-    """A state with the rules of levels 2 and 3: system transactions, locks and sharded namespaces."""
+    """A state with the rules of levels 2 to 4: system transactions, locks and sharded namespaces."""
 
     def __init__(self, version: int) -> None:
         super().__init__(version)
@@ -2275,7 +2433,8 @@ class LinkedState(GovernedState):
         if self.is_linked and name != "require" and operation.namespace != SYSTEM_NAMESPACE:
             self.check_unlocked(operation.namespace, operation.key)
             if name == "put" and self.policies.get(operation.namespace) == "assets":
-                for key in computed_keys(operation, to_lock=False):
+                balances = level_4_keys(operation) if self.level >= 4 else []
+                for key in computed_keys(operation, to_lock=False) + balances:
                     self.check_unlocked(operation.namespace + COMPANION_SUFFIXES["assets"], key)
         return self.apply_unlocked(name, operation, body, in_force, pending)
 
@@ -2309,9 +2468,9 @@ class SystemRules:
         pending = PendingWrites(self.state.entries, self.version)
         for name, operation in self.body.operations:
             if name == "put" and self.state.policies.get(operation.namespace) == "assets":
-                asset, (action, content) = decode_or_refuse(Instruction, operation.value)
+                asset, (action, content) = decode_or_refuse(Level1Instruction, operation.value)
                 companion = operation.namespace + COMPANION_SUFFIXES["assets"]
-                books = AssetBooks(pending, companion, asset, 2**64 - 1 if action == "void" else 0)
+                books = SettlingBooks(pending, companion, asset, 2**64 - 1 if action == "void" else 0)
                 books.apply(decode_or_refuse(InstructionId, operation.key), action, content)
             if name != "require":
                 pending.write(operation.namespace, operation.key, operation.value if name == "put" else None)
@@ -2350,6 +2509,8 @@ class SystemRules:
         elif action == "set_ring":
             ensure(self.state.record(ShardRecord, "shard", content.namespace), "not_sharded")
             self.check_ring(content.ring)
+        elif action == "allow_controls":
+            ensure(self.state.policies.get(content.namespace) == "assets", "not_assets")
 
     @staticmethod
     def request_effects(action: str, content: Any) -> list[Any]:
@@ -2363,6 +2524,8 @@ class SystemRules:
             return [system_delete(system_key(record, content.network)) for record in ("link", "contact")]
         if action == "end_intent":
             return []
+        if action == "allow_controls":
+            return [system_put(system_key("controls", content.namespace), b"")]
         effects = [system_put(system_key("ring", content.namespace), encode(Ring, content.ring))]
         if action == "shard":
             record = encode(ShardRecord, (content.serving, 0, None, []))
@@ -2492,12 +2655,25 @@ class SystemRules:
             parties = [members[leg.signer] for leg in intent.legs if leg.signer in members]
             for place in self.locked_keys(intent):
                 ensure(not others or any(self.may_lock(party, *place) for party in parties), "no_consent")
+                ensure(not others or state.level < 4 or self.is_lockable(intent, *place), "no_consent")
                 state.check_unlocked(*place)
         discarded = PendingWrites(state.entries, self.version)
         for leg in legs:
             body = self.body._replace(sender=leg.signer, operations=leg.operations)
             for name, operation in leg.operations:
+                if name == "put" and state.policies.get(operation.namespace) == "assets":
+                    decode_or_refuse(Level1Instruction, operation.value)
                 ensure(state.apply_unlocked(name, operation, body, self.in_force, discarded), "condition_failed")
+
+    def is_lockable(self, intent: Any, name: str, key: bytes) -> bool:
+        """Section 25: False for a frozen account's balance, and for a hold's record that no leg here writes."""
+        kind, base = self.state.kinds.get(name, (None, name))
+        variant, content = (kind == ".balance" and decode_or_none(RecordKey, key)) or (None, None)
+        if variant == "account":
+            status = self.state.entries.get((name, encode(RecordKey, ("status", content))))
+            return status is None or decode(AccountStatus, status[0]) not in FROZEN_STATUSES
+        puts = (each for verb, each in operations_on(intent, self.here) if (verb, each.namespace) == ("put", base))
+        return variant != "hold" or any(key in computed_keys(put, to_lock=True) for put in puts)
 
     def may_lock(self, signer: Any, name: str, key: bytes) -> bool:
         owner = self.owner_of(name, key)
@@ -2511,7 +2687,7 @@ class SystemRules:
             return entry and decode(Owner, entry[0])
         if kind == "assets" and (instruction_id := decode_or_none(InstructionId, key)):
             return instruction_id.owner
-        if kind == ".balance" and (record := decode_or_none(RecordKey, key)) and record[0] != "asset":
+        if kind == ".balance" and (record := decode_or_none(RecordKey, key)) and record[0] in ("account", "hold"):
             if record[0] == "account":
                 return record[1].account.owner
             hold = (entry := self.state.entries.get((name, key))) and decode(OpenHold, entry[0])
@@ -2851,14 +3027,39 @@ def amount_text(units: int, decimals: int) -> str:
     return "-" * (units < 0) + (f"{whole}.{fraction:0{decimals}}" if decimals else str(whole))
 
 
-def payment_text(payment: Any, asset: str, definition: Any) -> str:
-    units = payment.amount
+def money_text(units: int, asset: str, definition: Any) -> str:
     amount = amount_text(units, definition.decimals) if definition else f"{units} of the smallest unit of"
-    return f"{amount} {asset} from {account_text(payment.payer)} to {account_text(payment.payee)}"
+    return f"{amount} {asset}"
+
+
+def payment_text(payment: Any, asset: str, definition: Any) -> str:
+    payer, payee, units = payment
+    return f"{money_text(units, asset, definition)} from {account_text(payer)} to {account_text(payee)}"
+
+
+def level_4_text(action: str, content: Any, asset: str, definition: Any) -> str:
+    if action == "freeze":
+        nouns = {None: "unfreezing of", "debits_frozen": "freezing of debits from", "frozen": "freezing of"}
+        return f"{nouns[content.status]} the account {account_text(content.account)} in {asset}"
+    if action == "order":
+        return f"payment of {payment_text(content, asset, definition)}, ordered by the issuer"
+    if action == "close":
+        return f"closing of the account {account_text(content)} in {asset}"
+    if action == "refund":
+        paid = payment_text(content.payment, asset, definition)
+        return f"refund of {paid} for the payment {name_text(content.original.id)}"
+    if action == "take_over":
+        accounts = f"from {account_text(content.from_)} to {account_text(content.to)}"
+        return f"change of the issuer {accounts}, with {money_text(content.issued or 0, asset, definition)} issued"
+    if content is None:
+        return f"withdrawal of the nomination of an issuer of {asset}"
+    return f"nomination of {account_text(content)} as the issuer of {asset}"
 
 
 def action_text(instruction: Any, definition: Any) -> str:
     asset, (action, content) = name_text(instruction.asset), instruction.action
+    if action not in LEVEL_1_ACTIONS:
+        return level_4_text(action, content, asset, definition)
     if action == "define":
         cap = "" if content.cap is None else f" and a cap of {amount_text(content.cap, content.decimals)}"
         return f"definition of {asset} with {content.decimals} decimal places{cap}"

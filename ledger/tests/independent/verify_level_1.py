@@ -1,4 +1,4 @@
-"""Checks `tools/verifiers/verify.py` against examples of protocol level 1 (section 21 of FORMAT.md).
+"""Checks `tools/verifiers/verify.py` against examples of protocol levels 1 and 4 (sections 21 and 25 of FORMAT.md).
 
     python3 ledger/tests/independent/verify_level_1.py ledger/vectors-level-1.json
 
@@ -23,7 +23,7 @@ def assert_same(found: object, expected: object, what: str) -> None:
 def to_json(value: Any) -> Any:
     """A decoded value as the vectors show it. Numbers are decimal strings, because JSON readers round large ones."""
     if hasattr(value, "_asdict"):
-        return {name: to_json(field) for name, field in value._asdict().items()}
+        return {name.removesuffix("_"): to_json(field) for name, field in value._asdict().items()}
     if isinstance(value, tuple):
         variant, content = value
         return {variant: to_json(content)}

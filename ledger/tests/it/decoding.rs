@@ -92,7 +92,8 @@ fn level_1_samples() -> &'static [Vec<u8>] {
         let encodings = list(&vectors["encodings"]).into_iter();
         let encodings = encodings.filter(|example| example["hash"].is_null());
         let mut samples = Vec::from_iter(encodings.map(|example| bytes(&example["bytes"])));
-        for reading in list(&vectors["readings"]) {
+        let level_4: Value = serde_json::from_str(include_str!("../../vectors-level-4.json")).unwrap();
+        for reading in [list(&vectors["readings"]), list(&level_4["readings"])].concat() {
             let operations = Vec::from_iter(list(&reading["operations"]).iter().map(bytes));
             samples.push([codec::encode(&operations.len()), operations.concat()].concat());
         }

@@ -38,6 +38,7 @@ mod interleavings;
 mod levels;
 mod linked;
 mod parallel;
+mod payments;
 mod policies;
 mod power_cut;
 mod proofs;

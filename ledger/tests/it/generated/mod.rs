@@ -3,6 +3,7 @@
 #![allow(dead_code)] // each test target uses its own part
 
 pub mod chain;
+pub mod level_4;
 pub mod maps;
 pub mod names;
 pub mod threads;

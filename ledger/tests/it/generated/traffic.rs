@@ -12,8 +12,8 @@ use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::transaction::SignedTransaction;
 
 use super::chain::{ExportedChain, UNKNOWN_LEVEL, approve_request, approve_upgrade, instruct};
-use super::fixture;
 use super::names::{ALICE, BOB, CAROL, STRANGER, member, name, namespace, put_bytes};
+use super::{fixture, level_4};
 
 const NAMESPACES: [&str; 11] = [
     "default",
@@ -35,6 +35,8 @@ pub struct Traffic {
     sent: Vec<SignedTransaction>,
     /// Whether the chain has been upgraded, so that an upgrade without a mistake can do no harm.
     pub is_upgraded: bool,
+    /// Whether to send the actions of level 4 too, whatever the chain's level is.
+    pub has_level_4_actions: bool,
 }
 
 impl Traffic {
@@ -43,6 +45,7 @@ impl Traffic {
             state: seed,
             sent: Vec::new(),
             is_upgraded: false,
+            has_level_4_actions: false,
         }
     }
 
@@ -56,7 +59,7 @@ impl Traffic {
         self.below(count) == 0
     }
 
-    fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+    pub fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len())].clone()
     }
 
@@ -221,7 +224,8 @@ impl Traffic {
         Amount::new(units).unwrap()
     }
 
-    fn instruction(&mut self, chain: &ExportedChain) -> (u8, Operation) {
+    /// An instruction in `cash`, and a sender that is likely to be allowed to give it.
+    pub fn instruction(&mut self, chain: &ExportedChain) -> (u8, Operation) {
         let rare = format!("rare-{}", self.below(40));
         let mut asset = name(self.pick(&["EUR", "EUR", "EUR", "EUR", "USD", "USD", &rare]));
         let mut payment = Payment {
@@ -247,6 +251,9 @@ impl Traffic {
         }
         let (payer, payee) = (payment.from.owner.clone(), payment.to.owner.clone());
         let (mut owner, action) = match kind {
+            _ if self.has_level_4_actions && self.one_in(2) => {
+                level_4::random_action(&chain.maps, &asset, payment, [(); 3].map(|()| self.below(1 << 16)))
+            }
             0 => {
                 let definition = AssetDefinition {
                     issuer: payment.from,
@@ -272,6 +279,7 @@ impl Traffic {
         }
         let sender = match &owner {
             Owner::Member(name) if name.as_str() == "alice" => ALICE,
+            Owner::Member(name) if name.as_str() == "carol" => CAROL,
             Owner::Member(_) => BOB,
             Owner::Organisation(_) => self.pick(&[BOB, CAROL]),
         };

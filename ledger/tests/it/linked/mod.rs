@@ -4,7 +4,7 @@
 mod commit;
 mod copies;
 mod decoding;
-mod harness;
+pub mod harness;
 mod levels;
 mod links;
 mod moves;

@@ -31,7 +31,9 @@ pub fn refused(detail: Detail) -> Verdict {
 /// The same for any operation. Missing authority is `not_permitted`, and every other cause `requirement_failed`.
 pub fn refused_at(operation: u32, detail: Detail) -> Verdict {
     let reason = match detail.code() {
-        "read_only" | "no_owner" | "not_owner" | "not_approved" | "wrong_network" => Reason::NotPermitted { operation },
+        "read_only" | "no_owner" | "not_owner" | "not_approved" | "wrong_network" | "no_controls" => {
+            Reason::NotPermitted { operation }
+        }
         _ => Reason::RequirementFailed { operation },
     };
     Err((reason, Some(detail)))
@@ -118,11 +120,15 @@ impl Chain {
     }
 
     pub fn set_policy(&self, sequence: u64, space: &str, policy: Policy) -> Approved<GovernanceRequest> {
+        self.request(sequence, GovernanceAction::SetPolicy(namespace(space), policy))
+    }
+
+    pub fn request(&self, sequence: u64, action: GovernanceAction) -> Approved<GovernanceRequest> {
         let request = GovernanceRequest {
             network: self.tip.network(),
             sequence,
             expires_at: self.next_time().plus(600_000),
-            action: GovernanceAction::SetPolicy(namespace(space), policy),
+            action,
         };
         let approvals = approvals(&request.hash(), 2);
         Approved { request, approvals }

@@ -8,7 +8,7 @@ mod governance;
 mod keys;
 mod model;
 pub mod spec;
-mod spec_vectors;
+pub mod spec_vectors;
 mod store;
 pub mod store_chain;
 mod store_copies;

@@ -28,14 +28,15 @@ use super::chain::{ALICE, BOB, account, member, name, namespace, payment, put_by
 use crate::generated::chain::{ExportedChain, approve_request, encoded, instruct};
 use crate::{fixture, python};
 
-const MAX_AMOUNT: &str = "99999999999999999999999999999999999999";
+const FILE: &str = "vectors-level-1.json";
+pub const MAX_AMOUNT: &str = "99999999999999999999999999999999999999";
 
-fn vectors_path() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("vectors-level-1.json")
+fn vectors_path(file: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(file)
 }
 
 /// An encoding, with its type and its fields named as in `verify.py`.
-fn example(kind: &str, value: &impl Serialize, fields: &Value) -> Value {
+pub fn example(kind: &str, value: &impl Serialize, fields: &Value) -> Value {
     json!({ "bytes": encoded(value), "type": kind, "value": fields })
 }
 
@@ -199,7 +200,7 @@ fn asset_encodings() -> Vec<Value> {
 }
 
 /// Bytes that do not decode as a `T`.
-fn rejected<T: Serialize + DeserializeOwned>(kind: &str, why: &str, bytes: &[u8]) -> Value {
+pub fn rejected<T: Serialize + DeserializeOwned>(kind: &str, why: &str, bytes: &[u8]) -> Value {
     assert!(asset::decode::<T>(bytes).is_err(), "{why}");
     json!({ "bytes": hex::encode(bytes), "type": kind, "why": why })
 }
@@ -240,7 +241,12 @@ fn malformed() -> Vec<Value> {
     ]
 }
 
-/// Transactions, and how a reader of their receipts words the instructions in them.
+/// A transaction, and how a reader of its receipt words the instructions in it.
+pub fn reading(why: &str, operations: &[Operation]) -> Value {
+    let words = Vec::from_iter(asset::instructions_in(operations).iter().map(ToString::to_string));
+    json!({ "operations": Vec::from_iter(operations.iter().map(encoded)), "why": why, "words": words })
+}
+
 fn readings() -> Vec<Value> {
     let definition = AssetDefinition {
         issuer: account("mint"),
@@ -303,30 +309,26 @@ fn readings() -> Vec<Value> {
     };
     let imitations = [post, AssetAction::Void { hold, from, to }, AssetAction::Open(labelled)];
     let imitations = imitations.map(|action| instruct(member("carol"), imitation, imitation, action));
-    let imitations = imitations.into_iter().chain(guards("cash", imitation)).collect();
-    let reading = |why: &str, operations: Vec<Operation>| {
-        let words = Vec::from_iter(asset::instructions_in(&operations).iter().map(ToString::to_string));
-        json!({ "operations": Vec::from_iter(operations.iter().map(encoded)), "why": why, "words": words })
-    };
+    let imitations: Vec<_> = imitations.into_iter().chain(guards("cash", imitation)).collect();
     vec![
         reading(
             "a payment with both guards",
-            vec![pay.clone(), policy.clone(), defined.clone()],
+            &[pay.clone(), policy.clone(), defined.clone()],
         ),
-        reading("every action", every_action),
-        reading("names that imitate the sentence", imitations),
-        reading("no guard", vec![pay.clone()]),
+        reading("every action", &every_action),
+        reading("names that imitate the sentence", &imitations),
+        reading("no guard", std::slice::from_ref(&pay)),
         reading(
             "the definition guard is for another asset",
-            vec![pay.clone(), policy.clone(), other_asset],
+            &[pay.clone(), policy.clone(), other_asset],
         ),
         reading(
             "the definition guard is for another namespace",
-            vec![pay.clone(), policy, other_namespace],
+            &[pay.clone(), policy, other_namespace],
         ),
         reading(
             "the policy guard is for another namespace",
-            vec![pay, other_policy, defined],
+            &[pay, other_policy, defined],
         ),
     ]
 }
@@ -384,7 +386,7 @@ fn chain() -> ExportedChain {
 
 #[test]
 fn the_vectors_of_level_1_are_unchanged() {
-    let mut vectors = json!({
+    let vectors = json!({
         "about": "Examples for section 21 of FORMAT.md. Bytes are in hex, and numbers are decimal strings. In a chain, \
                   `details` maps HEIGHT.POSITION to a detail, and `state` maps a namespace and a key to the final \
                   version and value.",
@@ -393,26 +395,35 @@ fn the_vectors_of_level_1_are_unchanged() {
         "malformed": malformed(),
         "readings": readings(),
     });
+    assert_unchanged(FILE, vectors);
+}
+
+/// Compares `vectors` with a file of this crate, which it writes first if `UPDATE_VECTORS` is set.
+pub fn assert_unchanged(file: &str, mut vectors: Value) {
     // Another crate of a build may make `serde_json` keep the order of insertion.
     vectors.sort_all_objects();
     let made = serde_json::to_string_pretty(&vectors).unwrap() + "\n";
     if std::env::var_os("UPDATE_VECTORS").is_some() {
-        fs::write(vectors_path(), &made).unwrap();
+        fs::write(vectors_path(file), &made).unwrap();
     }
-    let kept = fs::read_to_string(vectors_path()).unwrap();
+    let kept = fs::read_to_string(vectors_path(file)).unwrap();
     for (line, (kept, made)) in (1..).zip(kept.lines().zip(made.lines())) {
-        assert_eq!(kept, made, "vectors-level-1.json, line {line}: level 1 has changed");
+        assert_eq!(kept, made, "{file}, line {line}: the level has changed");
     }
     assert_eq!(kept.len(), made.len());
 }
 
 #[test]
 fn the_verifier_agrees_with_the_vectors_of_level_1() {
+    assert_verifier_agrees(FILE);
+}
+
+pub fn assert_verifier_agrees(file: &str) {
     if !python::is_there() {
         return;
     }
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/independent/verify_level_1.py");
     let mut python = Command::new("python3");
-    let Output { status, stderr, .. } = python.arg("-B").arg(script).arg(vectors_path()).output().unwrap();
+    let Output { status, stderr, .. } = python.arg("-B").arg(script).arg(vectors_path(file)).output().unwrap();
     assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
 }

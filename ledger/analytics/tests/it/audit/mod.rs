@@ -2,6 +2,7 @@
 
 mod batches;
 mod linked;
+mod payments;
 mod stages;
 mod verdicts;
 

@@ -6,6 +6,7 @@ mod forger;
 mod ledger;
 mod model;
 mod moves;
+mod payments;
 mod relayers;
 mod simulation;
 mod steps;
