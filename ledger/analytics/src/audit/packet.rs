@@ -24,7 +24,7 @@ pub const MAX_PACKET_BYTES: usize = 4 * 1024 * 1024;
 /// How many bytes of rows a task buffers for all partitions together, roughly.
 const BUFFERED_BYTES: usize = 16 * 1024 * 1024;
 /// The first byte of every packet. It changes whenever the stages of two versions cannot work together.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Packet {

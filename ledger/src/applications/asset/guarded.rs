@@ -207,7 +207,7 @@ impl fmt::Display for FoundInstruction {
                 write!(f, "{change} the account {} in {asset}", account.quoted())?;
             }
             AssetAction::Order(payment) => {
-                write!(f, "payment of {}, ordered by the issuer", self.payment_text(payment))?
+                write!(f, "payment of {}, ordered by the issuer", self.payment_text(payment))?;
             }
             AssetAction::Close(account) => write!(f, "closing of the account {} in {asset}", account.quoted())?,
             AssetAction::Refund { original, payment } => {
@@ -215,7 +215,7 @@ impl fmt::Display for FoundInstruction {
                 write!(f, "refund of {} for the payment {original}", self.payment_text(payment))?;
             }
             AssetAction::Nominate(Some(account)) => {
-                write!(f, "nomination of {} as the issuer of {asset}", account.quoted())?
+                write!(f, "nomination of {} as the issuer of {asset}", account.quoted())?;
             }
             AssetAction::Nominate(None) => write!(f, "withdrawal of the nomination of an issuer of {asset}")?,
             AssetAction::TakeOver { from, to, issued, .. } => {

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
-use quipu_ledger::asset::{Account, AccountStatus, AssetAction, Instruction, InstructionId, instructions_in};
+use quipu_ledger::asset::{AccountStatus, AssetAction, Instruction, InstructionId, instructions_in};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::policy::{Detail, Name, Owner};
@@ -123,20 +123,18 @@ impl Writer {
     /// Submits one instruction with its guards. `id` is among the ids of the acting owner. For a void, that is the
     /// payee's owner if the signer acts for it, else the issuer's if the signer acts for that and the payer is frozen,
     /// and otherwise the signer, who can void only an expired hold. It is safe to repeat the call after any error: an
-    /// id pays at most once.
+    /// id pays at most once. If the issuer has changed since `asset` was read, the call may take two transactions.
     ///
     /// # Errors
     /// [`WriteError`].
     pub async fn instruct(&self, asset: &Asset, id: Name, action: AssetAction) -> Result<Applied, WriteError> {
         let instruction = asset.instruction(action);
         let result = self.instruct_once(asset, &id, &instruction).await;
-        // The issuer may have changed since the caller read the asset. The issuer's own actions are not sent again,
-        // because they would get an id of another owner.
-        let is_by_issuer = instruction.action.needs_level_4() && instruction.acting_owner().is_none();
+        // The issuer may have changed since the caller read the asset.
         let outdated = Reason::RequirementFailed {
             operation: ISSUER_GUARD,
         };
-        if !is_by_issuer && matches!(result, Err(WriteError::Failed { reason, .. }) if reason == outdated) {
+        if matches!(result, Err(WriteError::Failed { reason, .. }) if reason == outdated) {
             let asset = asset.refreshed(&self.client, self.timeout).await?;
             return Box::pin(self.instruct_once(&asset, &id, &instruction)).await;
         }
@@ -144,9 +142,9 @@ impl Writer {
     }
 
     async fn instruct_once(&self, asset: &Asset, id: &Name, instruction: &Instruction) -> Result<Applied, WriteError> {
-        let owner = match &instruction.action {
-            AssetAction::Void { from, to, .. } => self.voiding_owner(asset, from, &to.owner).await?,
-            _ => Some(instruction.acting_owner().unwrap_or(&asset.issuer().owner).clone()),
+        let owner = match instruction.acting_owner() {
+            Some(owner) => Some(owner.clone()),
+            None => self.choose_owner(asset, id, instruction).await?,
         };
         let owner = owner.ok_or_else(|| WriteError::Unsigned("the instruction has no acting owner".to_owned()))?;
         let put = instruction.to_put(asset.namespace(), &InstructionId { owner, id: id.clone() });
@@ -202,26 +200,49 @@ impl Writer {
         Err(WriteError::Failed { id, reason, detail })
     }
 
-    /// The owner under whose ids the signer voids a hold for `payee`. `None` if the signer's name is too long for one.
-    async fn voiding_owner(&self, asset: &Asset, payer: &Account, payee: &Owner) -> Result<Option<Owner>, ReadError> {
-        let membership = self.client.membership(self.timeout).await?;
-        let Some(signer) = membership
-            .member(&self.key.public())
-            .filter(|signer| !payee.is_represented_by(signer))
-        else {
-            return Ok(Some(payee.clone()));
-        };
-        let issuer = &asset.issuer().owner;
-        if issuer.is_represented_by(signer)
-            && let Some(assets) = self.client.assets(asset.namespace(), self.timeout).await?
-            && assets
-                .status(payer, asset.name(), None)
-                .await?
-                .is_some_and(AccountStatus::is_frozen)
-        {
+    /// The owner of the id of a void or of an issuer's action. `None` if the signer's name is too long for one.
+    async fn choose_owner(
+        &self,
+        asset: &Asset,
+        id: &Name,
+        instruction: &Instruction,
+    ) -> Result<Option<Owner>, ReadError> {
+        let (client, issuer) = (&self.client, &asset.issuer().owner);
+        let (membership, assets) = tokio::try_join!(
+            client.membership(self.timeout),
+            client.assets(asset.namespace(), self.timeout)
+        )?;
+        let Some((signer, assets)) = membership.member(&self.key.public()).zip(assets) else {
             return Ok(Some(issuer.clone()));
+        };
+        let member = Name::new(signer.name.as_str()).ok().map(Owner::Member);
+        let organisation = Name::new(signer.organisation.as_str()).ok().map(Owner::Organisation);
+        // The choice below depends on the state, and a repeated call must find the id that the first one used.
+        for owner in member.clone().into_iter().chain(organisation) {
+            let id = InstructionId { owner, id: id.clone() };
+            if assets
+                .instruction(&id)
+                .await?
+                .is_some_and(|stored| stored.value == *instruction)
+            {
+                return Ok(Some(id.owner));
+            }
         }
-        Ok(Name::new(signer.name.as_str()).ok().map(Owner::Member))
+        let AssetAction::Void { from, to, .. } = &instruction.action else {
+            return Ok(Some(issuer.clone()));
+        };
+        if to.owner.is_represented_by(signer) {
+            return Ok(Some(to.owner.clone()));
+        }
+        let is_frozen = assets
+            .status(from, asset.name(), None)
+            .await?
+            .is_some_and(AccountStatus::is_frozen);
+        Ok(if is_frozen && issuer.is_represented_by(signer) {
+            Some(issuer.clone())
+        } else {
+            member
+        })
     }
 
     /// Signs and submits.

@@ -107,7 +107,7 @@ impl<'a> NamedAccounts<'a> {
                 (named.from, named.to) = (Some(&payment.from), Some(&payment.to));
             }
             AssetAction::Void { from, to, .. } | AssetAction::TakeOver { from: to, to: from, .. } => {
-                (named.from, named.to) = (Some(from), Some(to))
+                (named.from, named.to) = (Some(from), Some(to));
             }
             _ => {}
         }

@@ -129,7 +129,13 @@ impl Records<'_> {
         if self.api.service.store.level_at(self.height) < Level::PAYMENTS {
             return Ok(None);
         }
-        let entry = self.read(|view| view.get_at(namespace, key, self.height))?;
+        let entry = self.read(|view| {
+            if self.height == view.height() {
+                view.get(namespace, key)
+            } else {
+                view.get_at(namespace, key, self.height)
+            }
+        })?;
         entry.map(|entry| decode_record(&entry.value)).transpose()
     }
 

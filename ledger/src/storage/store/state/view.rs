@@ -190,7 +190,11 @@ impl ReadView<'_> {
             return if is_unchanged { Ok(current) } else { Err(unknown) };
         }
         let Some((bytes, value)) = found else {
-            self.store.check_known(Height::ZERO, height)?;
+            // The companion of an assets namespace was empty when it became one.
+            let empty_at = self
+                .balances_from(namespace.as_str())?
+                .filter(|from| *from <= height.next());
+            self.store.check_known(empty_at.unwrap_or(Height::ZERO), height)?;
             return Ok(None);
         };
         self.store.check_known(written, height)?;

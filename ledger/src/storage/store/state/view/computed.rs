@@ -109,7 +109,7 @@ impl ReadView<'_> {
     }
 
     /// The height from which `namespace` is the companion of an assets namespace, if it is one.
-    fn balances_from(&self, namespace: &str) -> Result<Option<Height>, StoreError> {
+    pub(super) fn balances_from(&self, namespace: &str) -> Result<Option<Height>, StoreError> {
         let Some(Ok(assets)) = namespace.rsplit_once('.').map(|(name, _)| Namespace::new(name)) else {
             return Ok(None);
         };

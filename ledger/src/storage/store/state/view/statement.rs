@@ -87,10 +87,10 @@ impl ReadView<'_> {
             at.min(self.height()),
         );
         if let Some(since) = filter.since {
-            first = first.max(self.last_before(since, false)?.next());
+            first = first.max(self.last_before(since)?.next());
         }
         if let Some(until) = filter.until {
-            last = last.min(self.last_before(until, true)?);
+            last = last.min(self.last_before(until)?);
         }
         let (heights, reverse) = (first..=last, filter.reverse);
         reader
@@ -105,19 +105,12 @@ impl ReadView<'_> {
             .map(Some)
     }
 
-    /// The last executed block before `time`, or else block 0. If that may be one whose header awaits backfill,
-    /// `rounds_up` selects the highest candidate instead of the lowest.
-    fn last_before(&self, time: TimeMs, rounds_up: bool) -> Result<Height, StoreError> {
-        let (mut low, mut high, gap) = (Height::ZERO, self.height().next(), self.store.gap());
+    /// The last executed block before `time`, or else block 0. Block times never fall, and a store has all headers.
+    fn last_before(&self, time: TimeMs) -> Result<Height, StoreError> {
+        let (mut low, mut high) = (Height::ZERO, self.height().next());
         while low.next() < high {
             let middle = Height(low.0.midpoint(high.0));
-            // Block times never fall, so the headers on either side of the gap bound those within it.
-            let known = match gap.filter(|gap| (gap.first..=gap.last.height).contains(&middle)) {
-                Some(gap) if rounds_up => gap.first.previous().unwrap_or(Height::ZERO),
-                Some(gap) => gap.last.height.next(),
-                None => middle,
-            };
-            if self.store.header(known)?.is_some_and(|header| header.time < time) {
+            if self.store.header(middle)?.is_some_and(|header| header.time < time) {
                 low = middle;
             } else {
                 high = middle;
