@@ -1,28 +1,33 @@
 //! The bank test: payments on real nodes under the faults of the chaos test, after one node has joined from a snapshot.
-//! Every linearizable scan of the balances sums to zero, and every acknowledged payment is there exactly once.
+//! Every linearizable scan of the balances sums to zero, and every acknowledged payment is there exactly once. Meanwhile
+//! payments are refunded, accounts are frozen and closed, and the issuer changes.
 //!
 //! It takes the same variables as `network_faults`, apart from the number of nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quipu_client::protocol::{ResponseBody, TransactionStatus};
 use quipu_client::{Assets, ClientSettings, ReadOptions};
 use quipu_consensus::input::Entropy;
 use quipu_consensus::simulator::random::SimRng;
-use quipu_ledger::asset::{self, Account, AssetAction, Instruction, InstructionId, Payment, PostingKind};
+use quipu_ledger::asset::{
+    self, Account, Amount, AssetAction, FreezeScope, Instruction, InstructionId, Payment, PostingKind,
+};
 use quipu_ledger::result::Outcome;
 use quipu_node::{clock, config};
 use quipu_testkit::{by_tier, number};
 
 use crate::chaos::nemesis::Nemesis;
 use crate::chaos::{self, CLIENT_SITES, Lab};
-use crate::governed::{Governor, WAIT, account, instruct, name, namespace, payment};
+use crate::governed::{Governor, WAIT, account, instruct, instruction_id, name, namespace, payment};
 use crate::processes::copies;
 
 const ACCOUNTS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+/// These accounts take the asset over from each other.
+const ISSUERS: [&str; 2] = ["mint", "treasury"];
 /// The funds of each account. They are small, so that some payments are overdrafts.
 const FUNDS: u128 = 100;
 const PAYERS_A_SITE: usize = 4;
@@ -40,6 +45,8 @@ struct Shared {
     acknowledged: AtomicU64,
     /// The greatest height of those transactions.
     height: AtomicU64,
+    /// A refund of most of the latest transfer, which several payers may send at once.
+    refund: Mutex<Option<AssetAction>>,
 }
 
 /// What a payer knows about one instruction.
@@ -61,7 +68,13 @@ fn balances_sum_to_zero_and_each_payment_is_made_once_under_faults() {
     lab.wait_for_leader(&looker);
     let governor = Governor::new(&lab.processes, lab.client(CLIENT_SITES, ClientSettings::default()));
     let founder = governor.clone();
-    lab.aside(async move { founder.open_bank(&ACCOUNTS, FUNDS).await });
+    lab.aside(async move {
+        founder.open_bank(&ACCOUNTS, FUNDS).await;
+        founder.allow_controls().await;
+        founder
+            .apply(instruct("treasury", AssetAction::Open(account(ISSUERS[1]))))
+            .await;
+    });
 
     let (shared, mut payers, mut auditors) = (Arc::new(Shared::default()), Vec::new(), Vec::new());
     for site in 0..CLIENT_SITES {
@@ -139,14 +152,55 @@ impl Payer {
             let from = self.random.below(ACCOUNTS.len() as u64) as usize;
             let to = (from + self.random.between(1, ACCOUNTS.len() as u64 - 1) as usize) % ACCOUNTS.len();
             let (from, to, units) = (ACCOUNTS[from], ACCOUNTS[to], self.random.between(2, 60).into());
-            if self.random.chance(750) {
-                self.instruct(AssetAction::Transfer(payment(from, to, units))).await;
-            } else {
-                self.hold_and_settle(from, to, units).await;
+            match (self.name, self.random.below(8)) {
+                (0, _) => self.freeze_and_order(from, to).await,
+                (1, _) => self.change_issuer_and_close().await,
+                (_, 0 | 1) => self.hold_and_settle(from, to, units).await,
+                (_, 2 | 3) => self.refund().await,
+                _ => {
+                    let id = self.instruct(AssetAction::Transfer(payment(from, to, units))).await;
+                    *self.shared.refund.lock().unwrap() = Some(AssetAction::Refund {
+                        original: instruction_id(&id),
+                        payment: payment(to, from, units * 2 / 3),
+                    });
+                }
             }
             tokio::time::sleep(Duration::from_millis(self.random.below(40))).await;
         }
         self.sent
+    }
+
+    async fn refund(&mut self) {
+        let refund = self.shared.refund.lock().unwrap().clone();
+        for refund in [refund.clone(), refund].into_iter().flatten() {
+            self.instruct(refund).await;
+        }
+    }
+
+    async fn freeze_and_order(&mut self, from: &str, to: &str) {
+        let scope = [FreezeScope::Debits, FreezeScope::All][self.random.below(2) as usize];
+        self.instruct(AssetAction::Freeze(account(from), Some(scope))).await;
+        self.instruct(AssetAction::Order(payment(from, to, 1))).await;
+        self.instruct(AssetAction::Freeze(account(from), None)).await;
+    }
+
+    async fn change_issuer_and_close(&mut self) {
+        for (from, to) in ISSUERS.into_iter().zip(ISSUERS.into_iter().rev()) {
+            let (from, to, limit) = (account(from), account(to), Amount::MAX);
+            let issued = Amount::new(FUNDS * ACCOUNTS.len() as u128).ok();
+            self.instruct(AssetAction::Nominate(Some(to.clone()))).await;
+            self.instruct(AssetAction::TakeOver {
+                from,
+                to,
+                issued,
+                limit,
+            })
+            .await;
+        }
+        let label = format!("closed-{}", self.sent.len());
+        self.instruct(AssetAction::Open(account(&label))).await;
+        self.instruct(AssetAction::Close(account(&label))).await;
+        self.instruct(AssetAction::Transfer(payment("a", &label, 1))).await;
     }
 
     async fn hold_and_settle(&mut self, from: &str, to: &str, units: u128) {
@@ -213,12 +267,13 @@ async fn audit(assets: Assets, shared: Arc<Shared>) -> u64 {
                 .items
                 .iter()
                 .map(|(_, _, balance)| balance.available + balance.held);
-            assert_eq!(
-                (listing.items.len(), total.sum()),
-                (ACCOUNTS.len() + 1, 0_i128),
-                "{listing:?}"
-            );
-            let mut customers = listing.items.iter().filter(|(holder, ..)| *holder != account("mint"));
+            let mut customers = listing
+                .items
+                .iter()
+                .filter(|(.., balance)| balance.credit_limit.is_none());
+            let issuers = listing.items.len() - customers.clone().count();
+            assert!(listing.items.len() >= ACCOUNTS.len() + ISSUERS.len(), "{listing:?}");
+            assert_eq!((issuers, total.sum()), (1, 0_i128), "{listing:?}");
             assert!(
                 customers.all(|(.., balance)| balance.available.min(balance.held) >= 0),
                 "{listing:?}"
@@ -252,13 +307,15 @@ async fn reconcile(governor: Governor, sent: Sent) {
             (fate, found) => panic!("{id} was {fate:?}, but the ledger has {found:?}"),
         }
     }
-    let payments = actions.iter().filter_map(|(id, action)| match action {
-        AssetAction::Transfer(payment) | AssetAction::Post { payment, .. } => Some((id.as_str(), payment)),
-        _ => None,
-    });
-    let payments: Vec<(&str, &Payment)> = payments.collect();
+    let mut in_order = Vec::from_iter(&stored.items);
+    in_order.sort_by_key(|entry| entry.version);
+    check_statuses_and_refunds(in_order.into_iter().map(|entry| read(&entry.key, &entry.value)));
+    let payments = actions
+        .iter()
+        .filter_map(|(id, action)| Some((id.as_str(), action.paid()?.1)));
+    let payments: Vec<(&str, Payment)> = payments.collect();
     let assets = client.assets(&cash, WAIT).await.unwrap().unwrap();
-    for holder in ACCOUNTS.map(account) {
+    for holder in ACCOUNTS.into_iter().chain(ISSUERS).map(account) {
         let expected = payments
             .iter()
             .filter_map(|(id, payment)| Some((*id, effect(payment, &holder)?)));
@@ -286,6 +343,39 @@ async fn reconcile(governor: Governor, sent: Sent) {
         let total: i128 = paid.iter().map(|(_, amount)| amount).sum();
         assert_eq!(balance.available + balance.held, total, "the balance of {holder}");
     }
+}
+
+/// Checks that no applied instruction has ignored a status or refunded too much, and that each action of level 4 occurs.
+fn check_statuses_and_refunds(applied: impl Iterator<Item = (String, AssetAction)>) {
+    let (mut stopped, mut refundable, mut kinds) = (BTreeMap::new(), BTreeMap::new(), HashSet::new());
+    for (id, action) in applied {
+        kinds.extend(action.needs_level_4().then(|| std::mem::discriminant(&action)));
+        let moved = match &action {
+            AssetAction::Hold { payment, .. } => Some((PostingKind::Hold, payment.clone())),
+            _ => action.paid(),
+        };
+        if let Some((kind, Payment { from, to, amount })) = moved {
+            assert_eq!(
+                stopped.contains_key(&from),
+                kind == PostingKind::Order,
+                "{id}: {action:?}"
+            );
+            assert_ne!(stopped.get(&to), Some(&FreezeScope::All), "{id}: {action:?}");
+            refundable.insert(instruction_id(&id), amount.units());
+        }
+        match action {
+            AssetAction::Freeze(account, Some(scope)) => stopped.extend([(account, scope)]),
+            AssetAction::Freeze(account, None) => stopped.retain(|frozen, _| *frozen != account),
+            AssetAction::Close(account) => stopped.extend([(account, FreezeScope::All)]),
+            AssetAction::Refund { original, payment } => {
+                let rest = refundable.get_mut(&original).unwrap();
+                *rest -= payment.amount.units();
+                assert!(*rest >= 0, "{id} refunds too much of {original:?}");
+            }
+            _ => {}
+        }
+    }
+    assert_eq!(kinds.len(), 6, "{kinds:?}");
 }
 
 /// By how much a payment changes the total of `holder`, if it involves that account.

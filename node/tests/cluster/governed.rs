@@ -131,6 +131,12 @@ impl Governor {
         }
     }
 
+    /// Upgrades the chain to level 4, and allows controls in `cash`.
+    pub(crate) async fn allow_controls(&self) {
+        self.apply(vec![self.upgrade(Level::PAYMENTS)]).await;
+        self.approve(GovernanceAction::AllowControls(namespace("cash"))).await;
+    }
+
     /// Adds the namespace `cash` with the asset `EUR`, and issues `units` to an account for each label.
     pub(crate) async fn open_bank(&self, labels: &[&str], units: u128) {
         self.add_namespace("cash", Policy::Assets).await;

@@ -8,7 +8,7 @@ use quipu_client::protocol::{
 };
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
-use quipu_ledger::asset::{Account, PostingKind};
+use quipu_ledger::asset::{Account, PostingKind, StatementFilter};
 use quipu_ledger::codec;
 use quipu_ledger::governance::Level;
 use quipu_ledger::operation::{Namespace, Version};
@@ -60,6 +60,20 @@ fn requests() -> Vec<Vec<u8>> {
             namespace: Namespace::new("default").unwrap(),
             after: Some(b"user/7".to_vec().into()),
         },
+        ExtendedRequestBody::StatementLines {
+            namespace: Namespace::new("cash").unwrap(),
+            account: account(),
+            asset: Name::new("EUR").unwrap(),
+            filter: StatementFilter {
+                since: Some(quipu_crypto::id::TimeMs(1_700_000_000_000)),
+                until: None,
+                reverse: true,
+            },
+            after: Some(VERSION),
+            at: Some(Height(301)),
+            limit: 1000,
+            consistency,
+        },
     ];
     Vec::from(requests.map(|request| [vec![7], AnyRequestBody::Extended(request).encode()].concat()))
 }
@@ -74,6 +88,7 @@ fn responses() -> Vec<Vec<u8>> {
         (PostingKind::Post, account(), Some("order")),
         (-1250_i128, -2000_i128, i128::MAX, 0_i128),
     );
+    let line = (posting.clone(), "March", Some((account().owner, "invoice-16")));
     let entry = Entry::from(StateEntry {
         key: "user/7".into(),
         value: "value".into(),
@@ -95,6 +110,7 @@ fn responses() -> Vec<Vec<u8>> {
             200_000,
             Some(b"user/7".to_vec().into()),
         )),
+        codec::encode(&(7_u8, Some((vec![line; 2], Some(VERSION), Height(301))))),
     ]
 }
 

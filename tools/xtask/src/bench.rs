@@ -18,6 +18,7 @@ mod report;
 mod restart;
 mod standard;
 pub(crate) mod state_sync;
+mod statements;
 
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -50,6 +51,8 @@ enum Benchmark {
     StateSync(state_sync::StateSyncOptions),
     /// The rate of payments relative to that of plain puts, in interleaved runs on three nodes.
     Payments(payments::PaymentsOptions),
+    /// The time for a page of a long statement, relative to one of a short statement.
+    Statements(Programs),
     /// The size of an archive, and the rates and memory of `archive create`, a Parquet export, `verify` and `audit`.
     Archive(archive::ArchiveOptions),
     /// A lower bound for the latency of a put on three nodes, without a consensus engine.
@@ -114,6 +117,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::ReadLoad(options)) => read_load::run(root, options),
         Some(Benchmark::StateSync(options)) => state_sync::run(root, options),
         Some(Benchmark::Payments(options)) => payments::run(root, options),
+        Some(Benchmark::Statements(programs)) => statements::run(root, programs),
         Some(Benchmark::Archive(options)) => archive::run(root, options),
         Some(Benchmark::Floor) => run_cargo(root, "run --release --example floor"),
         Some(Benchmark::Throughput {

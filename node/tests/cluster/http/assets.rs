@@ -26,7 +26,7 @@ fn hold(id: &str, from: &str, to: &str, units: u128) -> Vec<Operation> {
 }
 
 /// Follows `next` to the end, and returns the rows of each page. `between` runs after the first page.
-fn pages(bank: &Bank, path: &str, (list, fields): (&str, &str), between: impl FnOnce()) -> Vec<Vec<String>> {
+pub(super) fn pages(bank: &Bank, path: &str, (list, fields): (&str, &str), between: impl FnOnce()) -> Vec<Vec<String>> {
     let first = bank.read(path);
     between();
     let pages = std::iter::successors(Some(first.clone()), |page| {

@@ -4,6 +4,7 @@ mod abuse;
 mod access;
 mod assets;
 mod bank;
+mod controls;
 mod events;
 mod fuzz;
 mod instructions;

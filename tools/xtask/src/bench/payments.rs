@@ -15,11 +15,15 @@ use super::network::Network;
 use super::report::{Metric, field, median, median_and_range};
 use crate::cleanup::CleanupGuard;
 
+/// The only workload that runs at the highest level. The other payments run at level 1.
+const UPGRADED: &str = "the same at the highest level";
+
 /// The name of each workload, and its arguments to `quipu bench`. The others are compared with the first.
-const WORKLOADS: [(&str, &str); 4] = [
+const WORKLOADS: [(&str, &str); 5] = [
     ("puts, uniform keys", "--workload put --keys uniform"),
     ("payments, Zipf accounts", "--workload payments --hot 0"),
     ("payments, half with the hot account", "--workload payments --hot 50"),
+    (UPGRADED, "--workload payments --hot 50"),
     ("payments, all with the hot account", "--workload payments --hot 100"),
 ];
 
@@ -87,6 +91,9 @@ pub(super) fn run(root: &Path, options: &PaymentsOptions) -> anyhow::Result<()> 
             let report = CleanupGuard::scope("payments", &quipu, |folder| {
                 let network = Network::new(&quipu, folder.join("net"));
                 network.start("3")?;
+                if *name == UPGRADED {
+                    network.run(&["network", "upgrade"])?;
+                }
                 let report = network.bench(&format!("{workload} {load}"))?;
                 network.stop().map(|()| report)
             })?;
@@ -96,10 +103,15 @@ pub(super) fn run(root: &Path, options: &PaymentsOptions) -> anyhow::Result<()> 
         }
     }
     println!("\n== median rate, and the ratio to puts in the same round: median (lowest to highest)");
-    let [puts, ..] = &results;
+    let [puts, _, level_1, upgraded, _] = &results;
     for ((name, _), results) in WORKLOADS.iter().zip(&results) {
         println!("{name:36} {}", results.summary(puts));
     }
+    println!(
+        "{:36} {}",
+        "highest level, relative to level 1",
+        upgraded.summary(level_1)
+    );
     Ok(())
 }
 
