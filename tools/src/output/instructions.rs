@@ -4,7 +4,7 @@
 //! applied. Anyone can put the same bytes into an ordinary namespace, where they pay nothing. An `outcome` of `None`
 //! stands for a transaction that has not been executed.
 
-use quipu_ledger::asset::{AssetAction, FoundInstruction, guards, instructions_in};
+use quipu_ledger::asset::{AssetAction, FoundInstruction, guards, instructions_in, issuer_guard};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::result::Outcome;
@@ -25,10 +25,16 @@ fn guards_of(found: &FoundInstruction) -> Option<[Operation; 2]> {
     guards(&found.namespace, &found.instruction.asset, found.definition.as_ref()?)
 }
 
+/// The third guard, on the issuer who has taken the asset over.
+fn issuer_guard_of(found: &FoundInstruction) -> Option<Operation> {
+    issuer_guard(&found.namespace, &found.instruction.asset, found.later_issuer.as_ref()?)
+}
+
 /// The operations that [`lines`] does not put into words: all but the guarded instructions and their guards.
 pub(crate) fn other_operations(operations: &[Operation]) -> Vec<&Operation> {
     let found = guarded(operations);
-    let guards = Vec::from_iter(found.iter().filter_map(guards_of).flatten());
+    let mut guards = Vec::from_iter(found.iter().filter_map(guards_of).flatten());
+    guards.extend(found.iter().filter_map(issuer_guard_of));
     let is_instruction = |index: u32| found.iter().any(|found| found.operation == index);
     let others = (0..)
         .zip(operations)
@@ -44,6 +50,12 @@ pub(crate) fn guard_text(index: Option<u32>, operations: &[Operation]) -> Option
         let (namespace, asset) = (&found.namespace, found.instruction.asset.quoted());
         if *operation == policy_guard {
             return Some(format!("require {namespace} to have the policy `assets`"));
+        }
+        if issuer_guard_of(found).as_ref() == Some(operation) {
+            let issuer = found.later_issuer.as_ref()?.quoted();
+            return Some(format!(
+                "require {asset} in {namespace} to have the current issuer {issuer}"
+            ));
         }
         let definition = found.definition.as_ref().filter(|_| *operation == definition_guard)?;
         let (issuer, decimals) = (definition.issuer.quoted(), definition.decimals);

@@ -116,6 +116,11 @@ impl Row {
         matches!(self.content, RowContent::Object(..)) && self.raw_field(name).is_ok_and(is_number)
     }
 
+    /// Whether the field is a JSON `null`.
+    pub(crate) fn is_json_null(&self, name: &str) -> bool {
+        matches!(self.content, RowContent::Object(..)) && self.raw_field(name).is_ok_and(|written| written == "null")
+    }
+
     fn raw_field(&self, name: &str) -> Result<&str, InputError> {
         let field = self.fields().find(|(field_name, _)| *field_name == name);
         field.map(|(_, written)| written).ok_or_else(|| {

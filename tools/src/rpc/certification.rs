@@ -101,7 +101,7 @@ async fn extend_new_chain(session: &Session, timeout: Duration) {
 }
 
 /// Asks the leader for a block dated `time` or later. The caller's next request shows whether there is one.
-async fn request_fresh_block(session: &Session, time: TimeMs, timeout: Duration) {
+pub(super) async fn request_fresh_block(session: &Session, time: TimeMs, timeout: Duration) {
     // The lookup makes the leader add a block, to decide whether a transaction that expires at `time` can still be
     // executed.
     let lookup = RequestBody::Lookup {

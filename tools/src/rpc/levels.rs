@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use quipu_client::protocol::ChainGovernance;
 use quipu_client::{Client, ClientError, ReadError};
-use quipu_ledger::governance::Governance;
+use quipu_ledger::governance::{Governance, Level};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::Policy;
 
 use crate::error::{CliError, ExitKind};
 use crate::rpc::membership::FetchedMembership;
@@ -31,4 +33,20 @@ pub(crate) async fn read_governance(
         }
         read => Ok(read?),
     }
+}
+
+/// Whether issuers may freeze accounts and order transfers in `namespace`.
+pub(crate) async fn has_controls(
+    client: &Client,
+    governance: &ChainGovernance,
+    namespace: &Namespace,
+    timeout: Duration,
+) -> Result<bool, CliError> {
+    if governance.level >= Level::PAYMENTS
+        && governance.policy(namespace) == Some(Policy::Assets)
+        && let Some(assets) = client.assets(namespace, timeout).await?
+    {
+        return Ok(assets.has_controls().await?);
+    }
+    Ok(false)
 }

@@ -7,9 +7,11 @@ use quipu_client::linked::Backoff;
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
 use quipu_client::{Client, ReadError};
 use quipu_crypto::id::Height;
+use quipu_ledger::asset::{AssetAction, FoundInstruction, RecordKey, instructions_in};
+use quipu_ledger::codec;
 use quipu_ledger::intent::{IntentId, decode_lock, keys_to_lock, lock_key};
 use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::policy::Detail;
+use quipu_ledger::policy::{Detail, Policy};
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_namespace;
 use quipu_ledger::transaction::SignedTransaction;
@@ -162,5 +164,22 @@ async fn keys_of(client: &Client, operations: &[Operation], timeout: Duration) -
     let keys = operations
         .iter()
         .flat_map(|operation| keys_to_lock(operation, &policy_of));
-    Vec::from_iter(BTreeSet::from_iter(keys))
+    let balances = instructions_in(operations)
+        .into_iter()
+        .filter_map(level_4_balances)
+        .flatten();
+    Vec::from_iter(BTreeSet::from_iter(keys.chain(balances)))
+}
+
+/// The balances whose locks stop an instruction of level 4. [`keys_to_lock`] omits them, since no intent can have one.
+fn level_4_balances(found: FoundInstruction) -> Option<Vec<StateKey>> {
+    let accounts = match found.instruction.action {
+        AssetAction::Order(payment) | AssetAction::Refund { payment, .. } => vec![payment.from, payment.to],
+        AssetAction::TakeOver { from, to, .. } => vec![from, to],
+        AssetAction::Close(account) => vec![account],
+        _ => return None,
+    };
+    let (balances, asset) = (Policy::Assets.companion(&found.namespace)?, found.instruction.asset);
+    let key = |account| StateKey::new(&balances, &codec::encode(&RecordKey::Account(account, asset.clone())));
+    Some(accounts.into_iter().map(key).collect())
 }

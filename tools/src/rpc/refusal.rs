@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quipu_client::Client;
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
+use quipu_ledger::asset::instructions_in;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::{Detail, Policy};
@@ -17,6 +18,10 @@ use crate::rpc::block::failure_reason;
 
 /// The hint for a put into an assets namespace that is not an instruction.
 pub(crate) const ASSETS_HINT: &str = "a namespace with the policy `assets` takes only instructions; use `quipu asset`";
+
+/// The hint for an instruction of protocol level 4 on a chain below it.
+pub(crate) const LEVEL_4_HINT: &str = "the administrators raise the chain to protocol level 4 with `quipu network \
+                                       upgrade`; freezes and forced transfers need `quipu namespace allow-controls`";
 
 /// Reads the precise cause if a policy refused the transaction. Also `None` if no node tells it in time, so that the
 /// known outcome is still reported.
@@ -92,6 +97,7 @@ pub(crate) fn require_applied(
 fn detail_hint(detail: Detail, operation: &Operation) -> &'static str {
     let is_system = operation.namespace().as_str() == SYSTEM_NAMESPACE;
     let is_companion = Policy::base_of(operation.namespace()).is_some();
+    let found = instructions_in(std::slice::from_ref(operation));
     match detail {
         Detail::Malformed | Detail::ReadOnly if is_system => {
             "only `quipu network upgrade` and `quipu namespace add --policy` write to the system namespace"
@@ -99,6 +105,7 @@ fn detail_hint(detail: Detail, operation: &Operation) -> &'static str {
         Detail::Malformed | Detail::ReadOnly if is_companion => {
             "change owners with `quipu owner transfer`, and balances with `quipu asset`"
         }
+        Detail::Malformed if found.iter().any(|it| it.instruction.action.needs_level_4()) => LEVEL_4_HINT,
         Detail::Malformed => ASSETS_HINT,
         Detail::ReadOnly => "nothing can be deleted in a namespace with the policy `write-once` or `assets`",
         Detail::AlreadyWritten => "its value stays for ever; write under another key",
@@ -109,14 +116,16 @@ fn detail_hint(detail: Detail, operation: &Operation) -> &'static str {
         Detail::UnknownOwner => "`quipu member list` and `quipu organisation list` show who can be an owner",
         Detail::IdUsed => "a different instruction needs a new id",
         Detail::UnknownAsset | Detail::AssetExists => "`quipu asset list` shows the assets of a namespace",
-        Detail::UnknownPayer | Detail::UnknownPayee => "the account's owner opens it with `quipu asset open`",
+        Detail::UnknownPayer | Detail::UnknownPayee | Detail::UnknownAccount => {
+            "the account's owner opens it with `quipu asset open`"
+        }
         Detail::InsufficientFunds => "`quipu asset balance` shows what is available and what is held",
         Detail::RequestExpired | Detail::WrongSequence => "request the change again",
         _ => linked_hint(detail),
     }
 }
 
-/// What to do after a refusal that comes from links, intents or shards. Empty for any other.
+/// What to do after a refusal that comes from links, intents, shards or level 4. Empty for any other.
 pub(crate) const fn linked_hint(detail: Detail) -> &'static str {
     match detail {
         Detail::Locked => {
@@ -134,7 +143,10 @@ pub(crate) const fn linked_hint(detail: Detail) -> &'static str {
         Detail::NoGrant | Detail::UnknownSigner => {
             "`quipu member list` and `quipu namespace list` show who may write on each ledger"
         }
-        Detail::NoConsent => "add a leg for the owner of each key and account, so that the owner signs the intent too",
+        Detail::NoConsent => {
+            "add a leg for the owner of each key and account, so that the owner signs the intent too; no \
+             intent can use a frozen account"
+        }
         Detail::NotSigned => "`quipu intent show` lists the missing signatures, and `quipu intent sign` adds one",
         Detail::IntentKnown | Detail::AlreadyDecided | Detail::NotPrepared | Detail::NotRefused => {
             "`quipu intent show` shows how far the intent has come, and `quipu relay --once` finishes it"
@@ -150,6 +162,26 @@ pub(crate) const fn linked_hint(detail: Detail) -> &'static str {
         Detail::NotSharded | Detail::NotPlanned | Detail::OutOfTurn | Detail::NotEmpty => {
             "`quipu shard list` shows the shards, and `quipu shard move` resumes a move"
         }
+        _ => payments_hint(detail),
+    }
+}
+
+/// What to do after a refusal that protocol level 4 has added. Empty for any other.
+pub(crate) const fn payments_hint(detail: Detail) -> &'static str {
+    match detail {
+        Detail::NotAssets => "`quipu namespace list` shows the policies",
+        Detail::NoControls => "they can allow both, for ever, with `quipu namespace allow-controls`",
+        Detail::AccountFrozen => "only the issuer can end a freeze, with `quipu asset unfreeze`",
+        Detail::AccountClosed => "a closed account cannot be reopened; its owner can open one with another label",
+        Detail::NotFrozen => "freeze it first with `quipu asset freeze`",
+        Detail::AccountNotEmpty => {
+            "end its holds and pay out its balance; an issuer hands the asset over with `quipu asset set-issuer`"
+        }
+        Detail::UnknownPayment | Detail::RefundMismatch => {
+            "`quipu asset statement` shows the payment's id and accounts; --offline can refund only a transfer"
+        }
+        Detail::ExceedsPayment => "without an amount, `quipu asset refund` pays back what is left",
+        Detail::IssuerMismatch => "end the issuer's holds and pause its payments, then accept again",
         _ => "",
     }
 }

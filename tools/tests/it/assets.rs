@@ -1,5 +1,7 @@
 //! `quipu asset`, and instructions in files, receipts and proofs, against one real node.
 
+mod back_office;
+mod controls;
 mod repeated_imports;
 
 use std::fs;
@@ -329,7 +331,7 @@ fn an_import_pays_once_in_file_order_and_reports_refused_lines() {
     }
 
     bank.write("pay.csv", "id,from,to,amount\n1,alice,Bob,1\n");
-    let warning = text(&bank.ok(&format!("{import} --dry-run"))["warnings"][0]);
+    let warning = text(&bank.fails(6, &format!("{import} --dry-run"), "Bob has no").json()["warnings"][0]);
     assert!(warning.starts_with("line 2 names an owner"), "{warning}");
 
     // The whole balance goes back and forth, so each of these rows needs the one before it.
@@ -337,7 +339,8 @@ fn an_import_pays_once_in_file_order_and_reports_refused_lines() {
     rows.push("large,alice,bob,101".to_owned());
     rows.extend((0..1100).map(|n| format!("small-{n},alice,bob,0.01")));
     bank.write("pay.csv", &format!("id,from,to,amount\n{}\n", rows.join("\n")));
-    assert_eq!(bank.ok(&format!("{import} --dry-run"))["totals"]["EUR"], "2112.00");
+    let forecast = bank.fails(6, &format!("{import} --dry-run"), "line 22").json();
+    assert_eq!(forecast["totals"]["EUR"], "2011.00");
     assert_eq!(bank.balance("alice"), "100.00 + 0.00");
     let first = bank
         .fails(6, import, "line 22 (id large): alice has 100.00 EUR available")

@@ -60,6 +60,7 @@ fn duckdb_gives_the_answers_of_a_real_node_from_every_kind_of_source() {
     network.down();
     run(&network, 0, "export node1 --out chain");
     run(&network, 0, "archive create node1 --to archive --segment-blocks 8");
+    run(&network, 0, "audit archive --genesis genesis.toml");
     export("node1", "tables");
     let writes = |dir: &str| fs::read(network.path(dir).join("writes/000000000000-000000001023.parquet")).unwrap();
     for (source, out) in [(backup.as_str(), "a"), ("chain", "b"), ("archive", "c")] {
@@ -118,26 +119,28 @@ fn move_money(network: &Network) {
     for line in [
         "key generate bob.key",
         "member add bob bob.key",
-        "namespace add cash --policy assets --writers everyone",
+        "namespace add cash --policy assets --controls --writers everyone",
         "asset define EUR --decimals 2 --namespace cash",
         "asset open bob EUR! --key bob.key",
         "asset open development/till EUR!",
         "asset open development/unused EUR!",
         "asset issue 100 --to development/till EUR!",
-        "asset transfer 12.50 --from development/till --to bob EUR!",
+        "asset transfer 12.50 --from development/till --to bob --id sale EUR!",
         "asset hold 20 --from development/till --to bob --id posted --deadline 1d EUR!",
         "asset hold 7 --from development/till --to bob --id voided --deadline 1d EUR!",
         "asset hold 3.01 --from development/till --to bob --id open --deadline 1d EUR!",
         "asset post posted 18 --namespace cash --key bob.key",
         "asset void voided --namespace cash --key bob.key",
+        "asset refund sale 2 EUR! --key bob.key",
+        "asset freeze bob EUR!",
+        "asset force-transfer 3 --from bob --to development/till --memo court EUR!",
+        "asset unfreeze bob EUR!",
+        "asset set-issuer bob EUR!",
+        "asset accept-issuer EUR! --key bob.key",
     ] {
         run(network, 0, line);
     }
-    run(
-        network,
-        6,
-        "asset transfer 1000 --to development/till EUR! --key bob.key",
-    );
+    run(network, 6, "asset transfer 1000 --to development/till EUR!");
 }
 
 fn compare_keys(network: &Network, db: &mut DuckDb, first_height: &str) {
@@ -191,12 +194,14 @@ fn compare_keys(network: &Network, db: &mut DuckDb, first_height: &str) {
 fn compare_balances(network: &Network, db: &mut DuckDb) {
     let balances = db.query("trial_balance", &json!({}));
     let expected = json!([
-        ["bob", "3050", "2"],
-        ["client", "-10000", "2"],
-        ["development/till", "6950", "2"],
+        ["bob", "-7450", "2"],
+        ["client", "0", "2"],
+        ["development/till", "7450", "2"],
         ["development/unused", "0", "2"],
     ]);
     assert_eq!(select(&balances, "account total decimals"), expected);
+    let kinds = "SELECT kind FROM postings GROUP BY kind HAVING count(*) = 2 ORDER BY 1";
+    assert_eq!(db.column(kinds), json!(["order", "post", "refund", "takeover"]));
     for row in &balances {
         let shown = run(network, 0, &format!("asset balance {} EUR!", text(&row["account"])));
         assert_eq!(shown["account"], row["account"]);

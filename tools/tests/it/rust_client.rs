@@ -11,7 +11,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quipu_client::crypto::id::TimeMs;
 use quipu_client::crypto::key_file;
 use quipu_client::genesis::ceremony;
-use quipu_client::ledger::asset::{Account, Amount, AssetAction, InstructionId, Payment, RecordKey};
+use quipu_client::ledger::asset::{
+    Account, AccountStatus, Amount, AssetAction, FreezeScope, InstructionId, Payment, RecordKey, StatementFilter,
+};
 use quipu_client::ledger::codec;
 use quipu_client::ledger::operation::{Condition, Namespace, Operation};
 use quipu_client::ledger::policy::{Detail, Name};
@@ -106,6 +108,90 @@ fn the_client_depends_on_no_database_http_server_or_linux_crate() {
     for unwanted in ["rocksdb", "bindgen", "axum", "procfs", "rustix", "linux-raw-sys"] {
         assert!(!crates.contains(&unwanted), "quipu-client depends on {unwanted}");
     }
+}
+
+#[tokio::test]
+async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
+    let network = Network::up(1);
+    network.ok("namespace add cash --policy assets --controls --writers everyone");
+    network.ok("asset define EUR --decimals 0 --namespace cash");
+    let (client, writer) = connect(&network.path("genesis.toml"), &network.path("client.key"));
+    let name = |text: &str| Name::new(text).unwrap();
+    let cash = client.assets(&Namespace::new("cash").unwrap(), TIMEOUT).await;
+    let (cash, euro) = (cash.unwrap().unwrap(), name("EUR"));
+    assert!(cash.has_controls().await.unwrap());
+    let membership = client.membership(TIMEOUT).await.unwrap();
+    let account = |text: &str| Account::parse(text, &membership).unwrap();
+    let payment = |from, to, units| Payment {
+        from: account(from),
+        to: account(to),
+        amount: Amount::new(units).unwrap(),
+    };
+    let read = async || cash.asset(&euro).await.unwrap().unwrap();
+    let make = async |id: &str, action| {
+        writer
+            .with_memo(id)
+            .instruct(&read().await, name(id), action)
+            .await
+            .unwrap()
+    };
+    for opened in ["client/a", "client/b", "development"] {
+        make(opened, AssetAction::Open(account(opened))).await;
+    }
+    make("sale", AssetAction::Transfer(payment("client", "client/a", 10))).await;
+    let sale = InstructionId {
+        owner: account("client").owner,
+        id: name("sale"),
+    };
+    let refund = AssetAction::Refund {
+        original: sale.clone(),
+        payment: payment("client/a", "client", 3),
+    };
+    make("credit", refund).await;
+    assert_eq!(cash.refunded(&sale).await.unwrap(), Amount::new(3).ok());
+    let frozen = account("client/a");
+    make("stop", AssetAction::Freeze(frozen.clone(), Some(FreezeScope::All))).await;
+    assert_eq!(cash.status(&frozen, &euro, None).await, Ok(Some(AccountStatus::Frozen)));
+    let order = AssetAction::Order(payment("client/a", "client/b", 2));
+    make("court", order.clone()).await;
+
+    let hand_over = async |to: &str| {
+        make(&format!("offer {to}"), AssetAction::Nominate(Some(account(to)))).await;
+        assert_eq!(cash.nominee(&euro).await, Ok(Some(account(to))));
+        let action = cash.take_over(&euro, account(to)).await.unwrap().unwrap();
+        make(&format!("accept {to}"), action).await;
+    };
+    hand_over("development").await;
+    assert!(make("court", order).await.repeated, "the signer acts for both issuers");
+    let stale = read().await;
+    assert_eq!(*stale.issuer(), account("development"));
+    hand_over("client").await;
+    let late = AssetAction::Transfer(payment("client/b", "client", 1));
+    let late = writer.instruct(&stale, name("late"), late).await.unwrap();
+    assert_eq!(
+        network.ok(&format!("tx show {}", late.id.unwrap()))["instructions"][0]["issuer"],
+        "client"
+    );
+
+    let newest_first = StatementFilter {
+        reverse: true,
+        ..StatementFilter::default()
+    };
+    let options = ReadOptions::default();
+    let lines = cash.statement_lines(&frozen, &euro, newest_first, &options).await;
+    let lines = lines.unwrap().unwrap().items;
+    let shown = Vec::from_iter(
+        lines
+            .iter()
+            .map(|it| (it.posting.kind.name(), str::from_utf8(&it.memo).unwrap())),
+    );
+    assert_eq!(shown, [("order", "court"), ("refund", "credit"), ("transfer", "sale")]);
+    assert_eq!(lines[1].original, Some(sale));
+    let plain = cash.statement(&frozen, &euro, &options).await.unwrap().unwrap().items;
+    assert_eq!(
+        Vec::from_iter(plain.iter().map(|it| (it.kind.name(), it.amount))),
+        [10, -3, -2].map(|it| ("transfer", it))
+    );
 }
 
 // The functions below are parts of the tests in `clients.rs`, whose networks they share.

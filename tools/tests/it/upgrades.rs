@@ -136,7 +136,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
 
     reuse_the_names_of_an_organisation(&network);
     assert_eq!(run(&network, 0, "request send deeds").json()["height"], height);
-    assert_eq!(network.verify(&["bank"])[0]["protocol_level"], "3");
+    assert_eq!(network.verify(&["bank"])[0]["protocol_level"], "4");
 }
 
 fn reuse_the_names_of_an_organisation(network: &Network) {

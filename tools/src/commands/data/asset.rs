@@ -6,13 +6,17 @@
 mod balance;
 pub(crate) mod context;
 pub(super) mod draft;
+mod expired;
 mod explain;
+pub(super) mod id_scope;
 mod import;
 mod instruct;
 mod list;
 mod owners;
 pub(crate) mod plan;
+mod prepared;
 mod reader;
+pub(super) mod refund;
 pub(super) mod repeat;
 mod statement;
 
@@ -54,14 +58,46 @@ pub(crate) enum AssetCommand {
     Post(instruct::Post),
     /// Release a hold without paying.
     ///
-    /// Before the deadline only the payee can void a hold, and afterwards any writer of the namespace.
+    /// Before the deadline only the payee can void a hold, or the issuer if the payer is frozen. Afterwards any writer
+    /// of the namespace can.
     Void(instruct::Void),
-    /// Show the available and held amounts of an account.
+    /// Pay back a transfer or a posted hold, or a part of it.
+    ///
+    /// Only its payee can, and the ledger keeps all refunds together from exceeding the payment. With --id the command
+    /// is safe to repeat. Needs protocol level 4.
+    Refund(instruct::Refund),
+    /// Stop payments from and to an account.
+    ///
+    /// Only the issuer can, in a namespace that allows controls; see `quipu namespace allow-controls`.
+    Freeze(instruct::Freeze),
+    /// Make a frozen account active again.
+    Unfreeze(instruct::Unfreeze),
+    /// Pay from a frozen account without its owner's consent, for example on a court order.
+    ///
+    /// Only the issuer can, and --memo must give the reason. Statements and receipts say "ordered by the issuer". To
+    /// reach amounts that are held, void the holds first.
+    ForceTransfer(instruct::ForceTransfer),
+    /// Close an empty account for ever.
+    ///
+    /// Only its owner can. Its statement stays readable. Closing it again succeeds and changes nothing. Needs protocol
+    /// level 4.
+    Close(instruct::Close),
+    /// Nominate the account that may take over as the issuer, or withdraw the nomination.
+    ///
+    /// Only the issuer can. Nothing else changes until the nominee runs `quipu asset accept-issuer`. Needs protocol
+    /// level 4.
+    SetIssuer(instruct::SetIssuer),
+    /// Become an asset's issuer, after being nominated.
+    ///
+    /// The nominated account is debited by the amount issued, and the old issuer's balance becomes zero. The old issuer
+    /// must have no open holds. Accepting again succeeds and changes nothing.
+    AcceptIssuer(instruct::AcceptIssuer),
+    /// Show the available and held amounts of an account, and its status.
     ///
     /// With --proof, the balance, the asset's definition and the namespace's policy are verified against the voters'
     /// signatures. Exits with code 4 if the asset or the account does not exist.
     Balance(balance::ShowBalance),
-    /// List the postings of an account, oldest first, with the running balance.
+    /// List the postings of an account, oldest first, with the running balance and the memos.
     ///
     /// Amounts that the account paid are negative. The balance is the available and held amounts together. Exits with
     /// code 4 if the asset or the account does not exist.
@@ -88,6 +124,13 @@ impl AssetCommand {
             Self::Hold(command) => command.run(global, output),
             Self::Post(command) => command.run(global, output),
             Self::Void(command) => command.run(global, output),
+            Self::Refund(command) => command.run(global, output),
+            Self::Freeze(command) => command.run(global, output),
+            Self::Unfreeze(command) => command.run(global, output),
+            Self::ForceTransfer(command) => command.run(global, output),
+            Self::Close(command) => command.run(global, output),
+            Self::SetIssuer(command) => command.run(global, output),
+            Self::AcceptIssuer(command) => command.run(global, output),
             Self::Balance(command) => command.run(global, output),
             Self::Statement(command) => command.run(global, output),
             Self::List(command) => command.run(global, output),

@@ -6,7 +6,7 @@ use quipu_genesis::limits::MAX_GRANTS;
 use quipu_genesis::text::{read_grant, write_grant};
 use quipu_ledger::membership::{Grant, Membership, NamespaceRights};
 use quipu_ledger::operation::Namespace as Name;
-use quipu_ledger::policy::Policy;
+use quipu_ledger::policy::{Detail, Policy};
 use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -18,7 +18,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
 use crate::output::table::table;
-use crate::rpc::levels::read_governance;
+use crate::rpc::levels::{has_controls, read_governance};
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{READ_TIMEOUT, Session};
 
@@ -39,6 +39,11 @@ pub(crate) enum NamespaceCommand {
     /// it is too low, which cannot be rolled back, and needs a member's key to send the requests. An interrupted
     /// command can be repeated.
     Add(Add),
+    /// Allow the issuers in an assets namespace to freeze accounts and to order transfers from them.
+    ///
+    /// This covers existing accounts too, and cannot be undone. It first upgrades the chain to protocol level 4 if
+    /// necessary. Needs the administrators' approval, and a member's key to send the requests.
+    AllowControls(NamespaceChange),
     /// Replace the write permissions of a namespace.
     ///
     /// Grants that are not listed in --writers are removed. Needs the administrators' approval.
@@ -46,7 +51,7 @@ pub(crate) enum NamespaceCommand {
     /// Remove a namespace, so that transactions can no longer use it.
     ///
     /// Its data is not deleted and stays readable, and its policy stays. Needs the administrators' approval.
-    Remove(Remove),
+    Remove(NamespaceChange),
 }
 
 #[derive(Args, Debug)]
@@ -70,6 +75,10 @@ pub(crate) struct Add {
     /// key's owner changes it. assets: accounts and payments, for `quipu asset`. The name has at most 56 bytes.
     #[arg(long, value_parser = policy_parser())]
     policy: Option<Policy>,
+    /// With --policy assets: allow issuers to freeze accounts and to order transfers from them, for ever. --sign FILE
+    /// then also writes FILE.policy, which is sent first.
+    #[arg(long, requires = "policy")]
+    controls: bool,
     #[command(flatten)]
     definition: NamespaceDefinition,
 }
@@ -88,7 +97,7 @@ pub(crate) struct NamespaceDefinition {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Remove {
+pub(crate) struct NamespaceChange {
     /// The namespace's name.
     #[arg(value_parser = read_namespace)]
     name: Name,
@@ -102,6 +111,17 @@ impl NamespaceCommand {
             Self::List(List { identity }) => list(global, identity, None, output),
             Self::Show(Show { name, identity }) => list(global, identity, Some(name), output),
             Self::Add(add) => add.run(global, output),
+            Self::AllowControls(NamespaceChange { name, asking }) => {
+                let (goal, timeout) = (Goal::Controls(name.clone()), global.timeout.unwrap_or(READ_TIMEOUT));
+                asking.request(global, output, Some(&goal), async |membership, context| {
+                    if context.client.policy(name, timeout).await? == Some(Policy::Assets) {
+                        return Ok(Vec::new());
+                    }
+                    find(membership, name)?;
+                    let text = format!("namespace '{name}' does not have the policy `assets`");
+                    Err(CliError::refused(Detail::NotAssets, text).hint("`quipu namespace list` shows the policies"))
+                })
+            }
             Self::SetWriters(definition) => {
                 let writers = read_writers(&definition.writers.join(","))?;
                 definition
@@ -114,7 +134,7 @@ impl NamespaceCommand {
                         Ok(())
                     })
             }
-            Self::Remove(Remove { name, asking }) => {
+            Self::Remove(NamespaceChange { name, asking }) => {
                 asking.request(global, output, None, async |membership, context| {
                     if context
                         .is_removed(membership, &|other| other.rights(name).is_some())
@@ -139,7 +159,11 @@ impl Add {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let NamespaceDefinition { name, writers, asking } = &self.definition;
         let writers = read_writers(&writers.join(","))?;
-        let goal = self.policy.map(|policy| Goal::Policy(name.clone(), policy));
+        let goal = match (self.policy, self.controls) {
+            (policy, false) => policy.map(|policy| Goal::Policy(name.clone(), policy)),
+            (Some(Policy::Assets), true) => Some(Goal::Controls(name.clone())),
+            (_, true) => return Err(CliError::usage("--controls needs --policy assets")),
+        };
         if goal.is_some() {
             require_policy_name(name)?;
         }
@@ -194,8 +218,12 @@ pub(crate) fn add_for_everyone(
         writers: vec![write_grant(&Grant::Everyone)],
         asking: SharedChangeArgs::development(identity),
     };
-    let policy = Some(policy);
-    Add { policy, definition }.run(global, output)
+    let add = Add {
+        policy: Some(policy),
+        controls: false,
+        definition,
+    };
+    add.run(global, output)
 }
 
 fn policy_stays(name: &Name, policy: Policy) -> String {
@@ -251,17 +279,23 @@ fn require_grantees(membership: &mut Membership, writers: &[Grant]) -> Result<()
 /// Prints all namespaces, or the one called `only`.
 fn list(global: &GlobalArgs, identity: &IdentityArgs, only: Option<&Name>, output: Output) -> Result<(), CliError> {
     let (session, timeout) = (Session::open(global, identity)?, global.timeout.unwrap_or(READ_TIMEOUT));
-    let (current, governance) = session.run(async {
+    let (current, governance, controlled) = session.run(async {
         let current = FetchedMembership::read(&session.client, timeout).await?;
         let governance = read_governance(&session.client, &current, timeout).await?;
-        Ok((current, governance))
+        let mut controlled = Vec::new();
+        for (name, _) in &governance.policies {
+            if has_controls(&session.client, &governance, name, timeout).await? {
+                controlled.push(name.clone());
+            }
+        }
+        Ok((current, governance, controlled))
     })?;
     let height = current.block.header().height;
     let policy = |name: &Name| governance.policy(name).map(Policy::name);
     let json = |name: &Name| {
         let rights = current.membership.rights(name);
         let writers = rights.map(|rights| Vec::from_iter(rights.writers.iter().map(write_grant)));
-        json!({"name": name.as_str(), "writers": writers, "policy": policy(name)})
+        json!({"name": name.as_str(), "writers": writers, "policy": policy(name), "controls": controlled.contains(name)})
     };
     let mut namespaces = Vec::from_iter(current.membership.namespaces.iter().map(|listed| &listed.name));
     let removed = governance.policies.iter().map(|(name, _)| name);
@@ -282,7 +316,12 @@ fn list(global: &GlobalArgs, identity: &IdentityArgs, only: Option<&Name>, outpu
             || "(not in the membership)".to_owned(),
             |rights| writers_text(&rights.writers),
         );
-        let policy = has_policies.then(|| policy(name).unwrap_or("none").to_owned());
+        let controls = if controlled.contains(name) {
+            ", with controls"
+        } else {
+            ""
+        };
+        let policy = has_policies.then(|| policy(name).unwrap_or("none").to_owned() + controls);
         rows.add_row([name.to_string(), printable(&writers)].into_iter().chain(policy));
     }
     let json = match only {

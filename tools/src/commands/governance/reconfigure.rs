@@ -37,7 +37,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::actions::{ActionArgs, ActionPlan, Requested};
-use self::bundle::submit_bundle;
+use self::bundle::{check_change, submit_bundle};
 pub(crate) use self::diff::{diff_memberships, printable, role_name, writers_text};
 pub(crate) use self::goal::{Goal, has_keys, require_policy_name};
 pub(crate) use self::inherit::Inheritance;
@@ -49,9 +49,9 @@ use self::validation::{normalise, validate};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
-use crate::output::format::read_duration;
+use crate::output::format::{read_duration, with_fields};
 use crate::rpc::chain_time;
-use crate::rpc::levels::read_governance;
+use crate::rpc::levels::{has_controls, read_governance};
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, passphrase, unexpected_response};
 
@@ -161,11 +161,16 @@ impl ChangeArgs {
         let timeout = session.timeout.unwrap_or(SUBMIT_TIMEOUT);
         normalise(&mut after);
         let expires_at = chain_time::expiry(chain_time::if_ahead(session, output).await, self.expires_in);
-        let mut bundle = RequestBundle::default();
+        let (mut first, mut bundle, network) = (None, RequestBundle::default(), before.block.header().network);
         if let Some(goal) = goal {
             let governance = read_governance(&session.client, &before, timeout).await?;
-            bundle = goal.requests(&governance, before.block.header().network, expires_at);
+            bundle = goal.requests(&governance, network, expires_at);
             goal::check(&session.client, &bundle, &governance, &before.membership, timeout).await?;
+            if let Goal::Controls(namespace) = goal
+                && !has_controls(&session.client, &governance, namespace, timeout).await?
+            {
+                first = goal::add_controls(&mut bundle, namespace, &governance, network, expires_at);
+            }
         }
         if after != before.membership {
             validate(&before.membership, &after)?;
@@ -183,15 +188,28 @@ impl ChangeArgs {
             ));
         }
         for (organisation, key) in approvers.organisations(&before.membership)? {
-            bundle.approve(organisation, key);
-        }
-        let summary = RequestSummary::of(&bundle, &before.membership);
-        if let Some(file) = &self.sign {
-            return write_request(file, before, bundle, summary).map(Some);
+            for bundle in first.iter_mut().chain([&mut bundle]) {
+                bundle.approve(organisation, key);
+            }
         }
         let other = approvers.better_session(session, &before.membership, &bundle)?;
-        let height = submit(other.as_ref().unwrap_or(session), &before, &bundle, output, timeout).await?;
-        Ok(Some(Report::completed(&bundle, summary, height)))
+        let deliver = async |bundle: RequestBundle, suffix: &str| {
+            let summary = RequestSummary::of(&bundle, &before.membership);
+            if let Some(mut file) = self.sign.clone() {
+                file.as_mut_os_string().push(suffix);
+                return write_request(&file, before.clone(), bundle, summary);
+            }
+            let height = submit(other.as_ref().unwrap_or(session), &before, &bundle, output, timeout).await?;
+            Ok(Report::completed(&bundle, summary, height))
+        };
+        let Some(first) = first else {
+            return deliver(bundle, "").await.map(Some);
+        };
+        if let Some(change) = &bundle.change {
+            check_change(&before.membership, change)?;
+        }
+        let first = deliver(first, ".policy").await?;
+        Ok(Some(deliver(bundle, "").await?.preceded_by(first)))
     }
 }
 
@@ -284,6 +302,16 @@ impl Report {
             json,
             text,
         }
+    }
+
+    fn preceded_by(mut self, first: Self) -> Self {
+        self.summary.changes.splice(..0, first.summary.changes);
+        self.summary.warnings.splice(..0, first.summary.warnings);
+        if let Some(file) = first.json.get("file").and_then(Value::as_str) {
+            self.text += &format!("\nthe policy is in {file}; have both files approved, and send that one first");
+            self.json = with_fields(self.json, [("policy_file", file.into())]);
+        }
+        self
     }
 
     pub(crate) fn with_warnings(mut self, warnings: Vec<String>) -> Self {

@@ -89,7 +89,7 @@ impl Style {
 impl Bank {
     /// Imports a file, and returns how many rows were paid, already paid, and refused.
     #[track_caller]
-    fn import(&self, options: &str, content: &str) -> [u64; 3] {
+    pub(super) fn import(&self, options: &str, content: &str) -> [u64; 3] {
         self.write("payments", content);
         let result = self.run(&format!("asset import payments EUR! {options}")).json();
         ["applied", "already", "failed"].map(|count| number(&result[count]))

@@ -178,7 +178,8 @@ impl ProvenBalance {
             &self.state.certified,
         );
         format!(
-            "proven        after block {height}, {account} had {had} (namespace {namespace}, issuer {issuer}). {certified}"
+            "proven        after block {height}, {account} had {had} (namespace {namespace}, first issuer {issuer}). \
+             {certified}"
         )
     }
 
@@ -198,6 +199,8 @@ impl ProvenBalance {
             "namespace": self.namespace.as_str(),
             "asset": self.asset.as_str(),
             "account": text(&self.account),
+            "first_issuer": text(&self.definition.issuer),
+            // The released name of `first_issuer`. The proof does not show a take-over.
             "issuer": text(&self.definition.issuer),
             "decimals": self.definition.decimals.places().to_string(),
             "available": available,

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use quipu_client::protocol::Consistency;
-use quipu_ledger::asset::RecordKey;
+use quipu_ledger::asset::{AccountStatus, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::policy::{Name, Policy};
 use quipu_ledger::state::StateKey;
@@ -70,7 +70,9 @@ impl ShowBalance {
         let (balance, decimals, height) = found.ok_or_else(|| self.reading.no_account(context, asset, &account))?;
         let [available, held] = [balance.available, balance.held].map(|units| decimals.format(units));
         let view = AccountView::new(namespace, &account, asset, decimals, balance, &context.membership);
-        let json = without(view, &["owner", "label", "record_key", "version"]);
+        let status = context.assets(namespace).await?.status(&account, asset, at).await?;
+        let caveat = if proof.is_some() { " (not proven)" } else { "" };
+        let json = without(view.with_status(status), &["owner", "label", "record_key", "version"]);
         let json = with_fields(json, [("height", height.to_string().into())]);
         let json = match proof {
             Some(proof) => with_fields(json, [("proof", proof)]),
@@ -78,7 +80,10 @@ impl ShowBalance {
         };
         output.data(
             &holder.add_to(json),
-            format!("available     {available} {asset}\nheld          {held} {asset}"),
+            format!(
+                "available     {available} {asset}\nheld          {held} {asset}\nstatus        {}{caveat}",
+                AccountStatus::name(status)
+            ),
         )
     }
 }

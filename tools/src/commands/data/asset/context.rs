@@ -7,6 +7,7 @@ use quipu_client::Assets;
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::asset::{Account, AssetDefinition};
 use quipu_ledger::display::escape_inline;
+use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Name, Owner};
@@ -17,9 +18,13 @@ use crate::output::Output;
 use crate::records::quoted;
 use crate::rpc::chain_time;
 use crate::rpc::membership::FetchedMembership;
+use crate::rpc::refusal::LEVEL_4_HINT;
 use crate::session::{READ_TIMEOUT, Session};
 
-/// Reads names as the membership defines them, and caches definitions, which never change.
+/// Maximum number of reads that await a response.
+pub(super) const CONCURRENT_READS: usize = 128;
+
+/// Reads names as the membership defines them. Caches definitions, which never change, and issuers, which guards check.
 pub(crate) struct AssetContext<'s> {
     pub(super) session: &'s Session,
     pub(crate) membership: Membership,
@@ -31,6 +36,8 @@ pub(crate) struct AssetContext<'s> {
     is_offline: bool,
     namespaces: BTreeMap<Namespace, Assets>,
     definitions: BTreeMap<(Namespace, Name), AssetDefinition>,
+    /// The issuers who have taken over any of those assets.
+    later_issuers: BTreeMap<(Namespace, Name), Account>,
 }
 
 impl<'s> AssetContext<'s> {
@@ -56,6 +63,7 @@ impl<'s> AssetContext<'s> {
             is_offline: true,
             namespaces: BTreeMap::new(),
             definitions: BTreeMap::new(),
+            later_issuers: BTreeMap::new(),
         }
     }
 
@@ -66,10 +74,11 @@ impl<'s> AssetContext<'s> {
     /// The reads of a namespace. Fails if it does not have the assets policy.
     pub(super) async fn assets(&mut self, namespace: &Namespace) -> Result<Assets, CliError> {
         if self.is_offline {
-            let text = "this instruction needs the asset's definition or a hold, which --offline cannot read";
+            let text =
+                "this instruction needs the asset's definition, a hold or a balance, which --offline cannot read";
             return Err(CliError::usage(text).hint(
-                "`quipu asset open`, `issue`, `transfer` and `hold` work offline with --issuer, --decimals and --cap, \
-                 as `quipu asset list` shows them",
+                "except for `post`, `void` and `accept-issuer`, the `quipu asset` commands work offline with --issuer, \
+                 --decimals and --cap, as `quipu asset list` shows them",
             ));
         }
         if let Some(assets) = self.namespaces.get(namespace) {
@@ -95,13 +104,44 @@ impl<'s> AssetContext<'s> {
         if let Some(definition) = self.definitions.get(&(namespace.clone(), asset.clone())) {
             return Ok(definition.clone());
         }
-        let definition = self.assets(namespace).await?.definition(asset).await?.ok_or_else(|| {
+        let assets = self.assets(namespace).await?;
+        let (definition, later_issuer) = tokio::try_join!(assets.definition(asset), assets.later_issuer(asset, None))?;
+        let definition = definition.ok_or_else(|| {
             let text = format!("there is no asset {asset} in namespace '{namespace}'");
             CliError::refused(Detail::UnknownAsset, text)
                 .hint(format!("`quipu asset list --namespace {namespace}` shows its assets"))
         })?;
         self.assume(namespace, asset, definition.clone());
+        if let Some(issuer) = later_issuer {
+            self.assume_issuer(namespace, asset, issuer);
+        }
         Ok(definition)
+    }
+
+    /// The issuer who has taken the asset over, as [`Self::definition`] has read it.
+    pub(super) fn later_issuer(&self, namespace: &Namespace, asset: &Name) -> Option<Account> {
+        self.later_issuers.get(&(namespace.clone(), asset.clone())).cloned()
+    }
+
+    /// The asset's current issuer.
+    pub(super) async fn issuer(&mut self, namespace: &Namespace, asset: &Name) -> Result<Account, CliError> {
+        let first = self.definition(namespace, asset).await?.issuer;
+        Ok(self.later_issuer(namespace, asset).unwrap_or(first))
+    }
+
+    /// Like [`Self::assume`], for an issuer who has taken the asset over.
+    pub(super) fn assume_issuer(&mut self, namespace: &Namespace, asset: &Name, issuer: Account) {
+        self.later_issuers.insert((namespace.clone(), asset.clone()), issuer);
+    }
+
+    /// Fails below protocol level 4, where the ledger would only call the instructions of that level malformed.
+    pub(super) async fn require_level_4(&self) -> Result<(), CliError> {
+        let level = self.session.client.governance(self.timeout).await?.level;
+        if level >= Level::PAYMENTS {
+            return Ok(());
+        }
+        let text = format!("this instruction needs protocol level 4, and the chain has level {level}");
+        Err(CliError::new(ExitKind::Rejected, "level_too_low", text).hint(LEVEL_4_HINT))
     }
 
     /// Uses `definition` without reading it. If it is wrong, the guards make the transaction fail.
@@ -134,6 +174,16 @@ impl<'s> AssetContext<'s> {
                 .hint("name the account; --offline knows only the members of the genesis")
         })?;
         Ok(Owner::Member(Name::new(member.name.as_str())?))
+    }
+
+    /// The signer and its organisation.
+    pub(super) fn represented(&self) -> Vec<Owner> {
+        let member = self.membership.member(&self.sender);
+        let organisation = member.and_then(|it| Name::new(it.organisation.as_str()).ok());
+        self.signer()
+            .into_iter()
+            .chain(organisation.map(Owner::Organisation))
+            .collect()
     }
 
     /// Whether the signer is `owner` or belongs to it.

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use quipu_client::ReadOptions;
 use quipu_crypto::id::TimeMs;
-use quipu_crypto::random;
 use quipu_ledger::asset::{
-    self, Account, Amount, AmountError, AssetAction, AssetDefinition, Decimals, Instruction, InstructionId, OpenHold,
-    Payment,
+    Account, Amount, AmountError, AssetAction, AssetDefinition, Decimals, FreezeScope, Instruction, InstructionId,
+    OpenHold, Payment,
 };
-use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::policy::{Detail, Name, Owner};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::{Detail, Name};
 
 use super::context::AssetContext;
+use super::id_scope::IdScope;
+use super::prepared::Prepared;
+use super::refund::DraftRefund;
 use crate::error::CliError;
 use crate::output::format::read_duration;
 use crate::records::quoted;
@@ -24,6 +26,7 @@ pub(crate) struct Draft {
     pub(crate) namespace: Namespace,
     /// `None` stands for a random id.
     pub(crate) id: Option<Name>,
+    pub(crate) id_scope: IdScope,
     pub(crate) action: DraftAction,
 }
 
@@ -39,6 +42,30 @@ pub(crate) enum DraftAction {
     /// Without an amount, the whole hold is paid.
     Post(HoldReference, Option<String>),
     Void(HoldReference),
+    /// Without a scope, it unfreezes the account.
+    Freeze(Name, String, Option<FreezeScope>),
+    Order(DraftPayment),
+    Close(Name, Option<String>),
+    Refund(DraftRefund),
+    /// Without an account, it withdraws the nomination.
+    Nominate(Name, Option<String>),
+    /// Without an account, it is for the nominee.
+    TakeOver(Name, Option<String>),
+}
+
+impl DraftAction {
+    /// Like [`AssetAction::needs_level_4`].
+    pub(crate) const fn needs_level_4(&self) -> bool {
+        matches!(
+            self,
+            Self::Freeze(..)
+                | Self::Order(_)
+                | Self::Close(..)
+                | Self::Refund(_)
+                | Self::Nominate(..)
+                | Self::TakeOver(..)
+        )
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,18 +95,6 @@ pub(crate) struct HoldReference {
 pub(crate) enum Deadline {
     After(Duration),
     At(TimeMs),
-}
-
-/// An instruction that is ready to be signed.
-#[derive(Clone, Debug)]
-pub(super) struct Prepared {
-    pub(super) namespace: Namespace,
-    pub(super) id: InstructionId,
-    pub(super) instruction: Instruction,
-    pub(super) definition: AssetDefinition,
-    pub(super) has_random_id: bool,
-    /// The deadline was given as a duration, so a repetition computes another one.
-    pub(super) has_relative_deadline: bool,
 }
 
 pub(crate) fn read_name(text: &str) -> Result<Name, String> {
@@ -138,26 +153,42 @@ impl Draft {
         context: &mut AssetContext<'_>,
         earlier: &[&Prepared],
     ) -> Result<Prepared, CliError> {
-        let (asset, action) = self.resolve(context, earlier).await?;
-        let definition = context.definition(&self.namespace, &asset).await?;
-        let instruction = Instruction { asset, action };
-        let owner = match (instruction.acting_owner(), &instruction.action) {
-            (Some(owner), _) => owner.clone(),
-            (None, AssetAction::Void { to, .. }) if context.acts_for(&to.owner) => to.owner.clone(),
-            (None, _) => context.signer()?,
+        let earlier = Vec::from_iter(earlier.iter().copied().filter(|it| it.namespace == self.namespace));
+        let (asset, action) = self.resolve(context, &earlier).await?;
+        let mut prepared = Prepared::new(context, &self.namespace, Instruction { asset, action }).await?;
+        prepared.has_relative_deadline = matches!(self.action, DraftAction::Hold(_, Deadline::After(_)));
+        if let Some(id) = &self.id {
+            (prepared.id.id, prepared.has_random_id) = (self.id_scope.apply(id, &prepared.instruction)?, false);
+            self.follow_earlier_attempt(context, &mut prepared).await?;
+        }
+        if let AssetAction::TakeOver { to, .. } = &prepared.instruction.action {
+            context.assume_issuer(&self.namespace, &prepared.instruction.asset, to.clone());
+        }
+        Ok(prepared)
+    }
+
+    /// If the owner of the id depends on the state, keeps that of an earlier attempt. Otherwise a signer who acts for both
+    /// the old and the new issuer would pay twice by repeating a command after a take-over.
+    async fn follow_earlier_attempt(
+        &self,
+        context: &mut AssetContext<'_>,
+        prepared: &mut Prepared,
+    ) -> Result<(), CliError> {
+        let is_later_issue = matches!(self.action, DraftAction::Issue(_)) && prepared.later_issuer.is_some();
+        if context.is_offline() || (prepared.instruction.acting_owner().is_some() && !is_later_issue) {
+            return Ok(());
+        }
+        let is_same = |made: &Instruction| match (&made.action, &prepared.instruction.action) {
+            (AssetAction::Transfer(old), AssetAction::Transfer(new)) => {
+                made.asset == prepared.instruction.asset && (&old.to, old.amount) == (&new.to, new.amount)
+            }
+            _ => *made == prepared.instruction,
         };
-        let id = match &self.id {
-            Some(id) => id.clone(),
-            None => Name::new(hex::encode(random::bytes::<12>()?))?,
-        };
-        Ok(Prepared {
-            namespace: self.namespace.clone(),
-            id: InstructionId { owner, id },
-            instruction,
-            definition,
-            has_random_id: self.id.is_none(),
-            has_relative_deadline: matches!(self.action, DraftAction::Hold(_, Deadline::After(_))),
-        })
+        let attempts = self.earlier_attempts(context).await?;
+        if let Some(attempt) = attempts.into_iter().find(|(_, made)| is_same(made)) {
+            (prepared.id, prepared.instruction) = attempt;
+        }
+        Ok(())
     }
 
     async fn resolve(
@@ -204,7 +235,44 @@ impl Draft {
                 let (hold, Payment { from, to, .. }) = (reference.hold.clone(), payment);
                 (asset, AssetAction::Void { hold, from, to })
             }
+            DraftAction::Freeze(asset, account, scope) => (
+                asset.clone(),
+                AssetAction::Freeze(context.account(Some(account))?, *scope),
+            ),
+            DraftAction::Order(draft) => (
+                draft.asset.clone(),
+                AssetAction::Order(self.payment(context, draft).await?),
+            ),
+            DraftAction::Close(asset, account) => {
+                (asset.clone(), AssetAction::Close(context.account(account.as_deref())?))
+            }
+            DraftAction::Refund(refund) => Box::pin(refund.resolve(self, context, earlier)).await?,
+            DraftAction::Nominate(asset, account) => {
+                let account = account.as_deref().map(|text| context.account(Some(text)));
+                (asset.clone(), AssetAction::Nominate(account.transpose()?))
+            }
+            DraftAction::TakeOver(asset, account) => {
+                (asset.clone(), self.take_over(context, asset, account.as_deref()).await?)
+            }
         })
+    }
+
+    async fn take_over(
+        &self,
+        context: &mut AssetContext<'_>,
+        asset: &Name,
+        account: Option<&str>,
+    ) -> Result<AssetAction, CliError> {
+        let assets = context.assets(&self.namespace).await?;
+        let issuer = context.issuer(&self.namespace, asset).await?;
+        // If the command is being repeated, the nominee has become the issuer.
+        let mut candidates = assets.nominee(asset).await?.into_iter().chain([issuer]);
+        let to = match candidates.find(|it| account.is_none() && context.acts_for(&it.owner)) {
+            Some(own) => own,
+            None => context.account(account)?,
+        };
+        let action = assets.take_over(asset, to).await?;
+        action.ok_or_else(|| CliError::usage(format!("the transaction that defines {asset} cannot change its issuer")))
     }
 
     async fn payment(&self, context: &mut AssetContext<'_>, draft: &DraftPayment) -> Result<Payment, CliError> {
@@ -213,7 +281,7 @@ impl Draft {
             amount: read_amount(&draft.amount, &draft.asset, definition.decimals)?,
             to: context.account(Some(&draft.to))?,
             from: match self.action {
-                DraftAction::Issue(_) => definition.issuer,
+                DraftAction::Issue(_) => context.issuer(&self.namespace, &draft.asset).await?,
                 _ => context.account(draft.from.as_deref())?,
             },
         })
@@ -233,9 +301,7 @@ impl Draft {
             Some(text) => Some(context.account(Some(text))?),
             None => self.payer_of_earlier_attempt(context, hold).await?,
         };
-        let placed = earlier
-            .iter()
-            .filter(|it| it.namespace == *namespace && it.id.id == *hold);
+        let placed = earlier.iter().filter(|it| it.id.id == *hold);
         let mut holds = Vec::from_iter(placed.filter_map(|it| hold_of(it.instruction.clone())));
         match &payer {
             _ if !holds.is_empty() => {}
@@ -279,26 +345,33 @@ impl Draft {
         context: &mut AssetContext<'_>,
         hold: &Name,
     ) -> Result<Option<Account>, CliError> {
-        let assets = context.assets(&self.namespace).await?;
-        let (Some(id), Some(member)) = (&self.id, context.membership.member(&context.sender)) else {
-            return Ok(None);
-        };
-        let organisation = Name::new(member.organisation.as_str()).ok().map(Owner::Organisation);
-        for owner in [context.signer().ok(), organisation].into_iter().flatten() {
-            let stored = assets.instruction(&InstructionId { owner, id: id.clone() }).await?;
-            if let Some(
-                AssetAction::Post {
-                    hold: closed,
-                    payment: Payment { from, .. },
-                }
-                | AssetAction::Void { hold: closed, from, .. },
-            ) = stored.map(|stored| stored.value.action)
+        for (_, made) in self.earlier_attempts(context).await? {
+            if let AssetAction::Post {
+                hold: closed,
+                payment: Payment { from, .. },
+            }
+            | AssetAction::Void { hold: closed, from, .. } = made.action
                 && closed == *hold
             {
                 return Ok(Some(from));
             }
         }
         Ok(None)
+    }
+
+    /// The instructions that the signer and its organisation have given under this draft's id.
+    pub(super) async fn earlier_attempts(
+        &self,
+        context: &mut AssetContext<'_>,
+    ) -> Result<Vec<(InstructionId, Instruction)>, CliError> {
+        let Some(id) = &self.id else { return Ok(Vec::new()) };
+        let (assets, mut attempts) = (context.assets(&self.namespace).await?, Vec::new());
+        for owner in context.represented() {
+            let id = InstructionId { owner, id: id.clone() };
+            let stored = assets.instruction(&id).await?;
+            attempts.extend(stored.map(|stored| (id, stored.value)));
+        }
+        Ok(attempts)
     }
 }
 
@@ -311,56 +384,6 @@ pub(super) fn hold_of(Instruction { asset, action }: Instruction) -> Option<Open
             deadline,
         }),
         _ => None,
-    }
-}
-
-impl Prepared {
-    pub(super) fn to_put(&self) -> Operation {
-        self.instruction.to_put(&self.namespace, &self.id)
-    }
-
-    pub(super) fn guards(&self) -> Result<[Operation; 2], CliError> {
-        asset::guards(&self.namespace, &self.instruction.asset, &self.definition).ok_or_else(|| {
-            CliError::usage(format!(
-                "the name '{}' is too long for an assets namespace",
-                self.namespace
-            ))
-        })
-    }
-
-    /// The operations of a transaction that has only this instruction.
-    pub(super) fn operations(&self) -> Result<Vec<Operation>, CliError> {
-        Ok([self.to_put()].into_iter().chain(self.guards()?).collect())
-    }
-
-    pub(super) const fn payment(&self) -> Option<&Payment> {
-        match &self.instruction.action {
-            AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } | AssetAction::Post { payment, .. } => {
-                Some(payment)
-            }
-            _ => None,
-        }
-    }
-
-    /// Whether `stored`, which has this instruction's id, is what the user asks for again.
-    pub(super) fn is_repeat_of(&self, stored: &Instruction) -> bool {
-        match &stored.action {
-            AssetAction::Hold { payment, .. } if self.has_relative_deadline => {
-                stored.asset == self.instruction.asset && self.payment() == Some(payment)
-            }
-            _ => *stored == self.instruction,
-        }
-    }
-
-    /// A number of the smallest unit as text, such as `12.50 EUR`.
-    pub(super) fn money(&self, units: i128) -> String {
-        format!("{} {}", self.definition.decimals.format(units), self.instruction.asset)
-    }
-
-    /// The instruction in words.
-    pub(super) fn words(&self) -> String {
-        let found = asset::instructions_in(&self.operations().unwrap_or_default());
-        found.iter().map(ToString::to_string).collect()
     }
 }
 

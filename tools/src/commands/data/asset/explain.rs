@@ -1,14 +1,17 @@
 //! Why the ledger refused an instruction, with the accounts and amounts concerned.
 
 use quipu_crypto::id::Height;
-use quipu_ledger::asset::{Account, Amount, AssetAction, Balance, InstructionId, OpenHold, Payment};
+use quipu_ledger::asset::{Account, AccountStatus, Amount, AssetAction, Balance, InstructionId, OpenHold, Payment};
 use quipu_ledger::policy::Detail;
 
 use super::context::{AssetContext, shell_word};
-use super::draft::{Prepared, hold_of};
+use super::draft::hold_of;
+use super::prepared::Prepared;
+use super::{id_scope, refund};
 use crate::error::CliError;
 use crate::output::format::time_text;
 use crate::rpc::locks::LockHolder;
+use crate::rpc::refusal::payments_hint;
 use crate::session::READ_TIMEOUT;
 
 /// A refused instruction.
@@ -17,6 +20,8 @@ pub(super) struct Refusal<'p> {
     pub(super) detail: Detail,
     /// The block in which it was refused.
     pub(super) height: Height,
+    /// In a dry run, the balance that the payer would have.
+    pub(super) forecast: Option<Balance>,
     /// The instructions before it in its transaction.
     pub(super) earlier: &'p [&'p Prepared],
 }
@@ -29,7 +34,7 @@ impl Refusal<'_> {
     pub(super) async fn explain(&self, context: &mut AssetContext<'_>) -> CliError {
         let (cause, hint) = match self.explanation(context).await {
             Some(explanation) => explanation,
-            None => (self.detail.to_string(), String::new()),
+            None => (self.detail.to_string(), payments_hint(self.detail).to_owned()),
         };
         CliError::refused(self.detail, cause).hint(hint)
     }
@@ -52,6 +57,11 @@ impl Refusal<'_> {
                 "what is paid back to the issuer can be issued again".to_owned(),
             ),
             (Detail::InsufficientFunds | Detail::CapExceeded, _) => self.shortfall(context, payment?).await?,
+            (Detail::SameAccount, AssetAction::Nominate(Some(account))) => (
+                format!("{} is already the issuer of {asset}", context.show(account)),
+                "name another account".to_owned(),
+            ),
+            (Detail::UnknownAccount, _) => context.no_account(namespace, asset, self.accounts().first()?),
             (Detail::SameAccount, _) => (
                 format!("{} is both the payer and the payee", context.show(&payment?.from)),
                 "name another account".to_owned(),
@@ -60,6 +70,10 @@ impl Refusal<'_> {
             (Detail::AssetExists, _) => (
                 format!("{asset} is already defined in namespace '{namespace}'"),
                 format!("a definition cannot be changed; {list}` shows it"),
+            ),
+            (Detail::AccountExists, AssetAction::Open(_)) if self.status_cause(context).await.is_some() => (
+                self.status_cause(context).await?,
+                payments_hint(Detail::AccountClosed).to_owned(),
             ),
             (Detail::AccountExists, AssetAction::Open(account)) => (
                 format!("the {asset} account of {} is already open", context.show(account)),
@@ -105,18 +119,92 @@ impl Refusal<'_> {
                 );
                 (cause, "nothing was paid, and the id can be used again".to_owned())
             }
+            _ => (
+                self.level_4_cause(context).await?,
+                payments_hint(self.detail).to_owned(),
+            ),
+        })
+    }
+
+    async fn level_4_cause(&self, context: &mut AssetContext<'_>) -> Option<String> {
+        let (refused, asset) = (self.refused, &self.refused.instruction.asset);
+        let assets = context.assets(&refused.namespace).await.ok()?;
+        let balance = async |account| Some(assets.balance(account, asset, Some(self.height)).await.ok()??.value);
+        Some(match (self.detail, &refused.instruction.action) {
+            (Detail::AccountFrozen | Detail::AccountClosed, _) => self.status_cause(context).await?,
+            (Detail::NotFrozen, AssetAction::Order(payment)) => {
+                format!("the {asset} account of {} is not frozen", context.show(&payment.from))
+            }
+            (Detail::AccountNotEmpty, AssetAction::Close(account)) if account == refused.issuer() => {
+                format!("{} is the issuer of {asset}", context.show(account))
+            }
+            (Detail::AccountNotEmpty, AssetAction::Close(account)) => {
+                let balance = balance(account).await.filter(|_| self.earlier.is_empty())?;
+                let [available, held] = [balance.available, balance.held].map(|units| refused.money(units));
+                format!(
+                    "{} still has {available} available and {held} held",
+                    context.show(account)
+                )
+            }
+            (Detail::IssuerMismatch, AssetAction::TakeOver { from, .. }) => match balance(from).await?.held {
+                0 => format!(
+                    "payments from or to {} have changed the amount issued",
+                    context.show(from)
+                ),
+                held => format!("the issuer {} has {} on hold", context.show(from), refused.money(held)),
+            },
+            (Detail::ExceedsPayment, AssetAction::Refund { original, payment }) => {
+                let (_, paid) = assets.instruction(original).await.ok()??.value.action.paid()?;
+                let rest = refund::rest(
+                    original,
+                    paid.amount,
+                    assets.refunded(original).await.ok()?,
+                    self.earlier,
+                );
+                let [paid, rest, wanted] = [Some(paid.amount), rest, Some(payment.amount)]
+                    .map(|amount| refused.money(amount.map_or(0, Amount::units)));
+                let id = &original.id;
+                format!("{rest} of the payment {id} of {paid} can still be refunded, which is less than {wanted}")
+            }
             _ => return None,
         })
     }
 
+    /// The accounts whose statuses can stop the instruction, in the order in which the ledger checks them.
+    fn accounts(&self) -> Vec<&Account> {
+        match &self.refused.instruction.action {
+            AssetAction::Open(account)
+            | AssetAction::Freeze(account, _)
+            | AssetAction::Close(account)
+            | AssetAction::Nominate(Some(account)) => vec![account],
+            AssetAction::Order(payment) => vec![&payment.to],
+            AssetAction::TakeOver { from, to, .. } => vec![from, to],
+            _ => Vec::from_iter(self.refused.payment().into_iter().flat_map(|it| [&it.from, &it.to])),
+        }
+    }
+
+    /// Names the account that is frozen, if that is the refusal, or else the one that is closed.
+    async fn status_cause(&self, context: &mut AssetContext<'_>) -> Option<String> {
+        let assets = context.assets(&self.refused.namespace).await.ok()?;
+        let (asset, is_frozen) = (&self.refused.instruction.asset, self.detail == Detail::AccountFrozen);
+        for account in self.accounts() {
+            let state = match assets.status(account, asset, Some(self.height)).await.ok()? {
+                Some(AccountStatus::Frozen) if is_frozen => "frozen",
+                Some(AccountStatus::DebitsFrozen) if is_frozen => "frozen for debits",
+                Some(AccountStatus::Closed) if !is_frozen => "closed",
+                _ => continue,
+            };
+            return Some(format!("the {asset} account of {} is {state}", context.show(account)));
+        }
+        None
+    }
+
     async fn not_owner(&self, context: &mut AssetContext<'_>) -> Option<Explanation> {
-        let issuer = &self.refused.definition.issuer;
+        let (issuer, asset) = (self.refused.issuer(), &self.refused.instruction.asset);
         let (account, act) = match &self.refused.instruction.action {
             AssetAction::Define(_) => (issuer, format!("make {} an issuer", context.show(issuer))),
             AssetAction::Open(account) => (account, format!("open the account {}", context.show(account))),
-            AssetAction::Transfer(Payment { from, .. }) if from == issuer => {
-                (from, format!("issue {}", self.refused.instruction.asset))
-            }
+            AssetAction::Transfer(Payment { from, .. }) if from == issuer => (from, format!("issue {asset}")),
             AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } => (
                 &payment.from,
                 format!("pay from the account {}", context.show(&payment.from)),
@@ -126,6 +214,17 @@ impl Refusal<'_> {
                 let deadline = time_text(self.hold(context).await?.deadline);
                 (to, format!("void the hold {hold} before {deadline}"))
             }
+            AssetAction::Freeze(..) => (issuer, format!("freeze or unfreeze accounts in {asset}")),
+            AssetAction::Order(_) => (issuer, format!("force a transfer of {asset}")),
+            AssetAction::Nominate(_) => (issuer, format!("nominate an issuer of {asset}")),
+            AssetAction::Close(account) => (account, format!("close the account {}", context.show(account))),
+            AssetAction::Refund { original, payment } => (&payment.from, format!("refund the payment {}", original.id)),
+            AssetAction::TakeOver { to, .. } if context.acts_for(&to.owner) => {
+                let cause = format!("{} is not nominated as the issuer of {asset}", context.show(to));
+                let issuer = context.show_owner(&issuer.owner);
+                return Some((cause, format!("{issuer} nominates it with `quipu asset set-issuer`")));
+            }
+            AssetAction::TakeOver { to, .. } => (to, format!("make {} the issuer", context.show(to))),
             _ => return None,
         };
         let (owner, signer) = (
@@ -161,6 +260,7 @@ impl Refusal<'_> {
         }
         let other = Prepared {
             definition: context.definition(namespace, &stored.value.asset).await.ok()?,
+            later_issuer: context.later_issuer(namespace, &stored.value.asset),
             instruction: stored.value,
             ..self.refused.clone()
         };
@@ -168,6 +268,13 @@ impl Refusal<'_> {
             "{owner} has already used the id {name} for something else: {}",
             other.words()
         );
+        let payers = id_scope::payer(&other.instruction).zip(id_scope::payer(&self.refused.instruction));
+        if payers.is_some_and(|(other, own)| other != own && own.label.is_some()) {
+            return Some((
+                cause,
+                new_id + "; with --id-scope account, each account has its own ids",
+            ));
+        }
         Some((cause, new_id))
     }
 
@@ -179,7 +286,10 @@ impl Refusal<'_> {
         } = self.refused;
         let assets = context.assets(namespace).await.ok()?;
         let found = assets.balance(&payment.from, &instruction.asset, Some(self.height));
-        let balance: Balance = found.await.ok()?.map(|found| found.value).unwrap_or_default();
+        let balance = match self.forecast {
+            Some(balance) => balance,
+            None => found.await.ok()?.map(|found| found.value).unwrap_or_default(),
+        };
         let cap = self
             .refused
             .definition
@@ -212,10 +322,10 @@ impl Refusal<'_> {
     fn earlier_change(&self, account: &Account) -> i128 {
         let change = |it: &Prepared| match (&it.instruction.action, it.payment()) {
             _ if it.namespace != self.refused.namespace || it.instruction.asset != self.refused.instruction.asset => 0,
-            (AssetAction::Transfer(_) | AssetAction::Hold { .. }, Some(paid)) if paid.from == *account => {
+            (action, Some(paid)) if paid.from == *account && !matches!(action, AssetAction::Post { .. }) => {
                 paid.amount.units().saturating_neg()
             }
-            (AssetAction::Transfer(_) | AssetAction::Post { .. }, Some(paid)) if paid.to == *account => {
+            (action, Some(paid)) if paid.to == *account && !matches!(action, AssetAction::Hold { .. }) => {
                 paid.amount.units()
             }
             _ => 0,

@@ -4,6 +4,7 @@
 
 mod amounts;
 mod earlier;
+mod forecast;
 mod ids;
 mod payments;
 mod pipeline;
@@ -43,7 +44,7 @@ pub(crate) struct Import {
     /// The namespace, which has the policy `assets`.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
-    /// Check the file and show what it would pay, but send nothing.
+    /// Check the file and show what it would pay and which rows the ledger would refuse now, but send nothing.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -77,7 +78,8 @@ impl Import {
                 ("warnings", json!(findings.warnings())),
             ];
             if self.dry_run {
-                let (json, text) = dry_run(&unpaid, &importer.summary);
+                let payable = importer.forecast(&unpaid).await?;
+                let (json, text) = dry_run(&payable, &importer.summary);
                 output.data(&with_fields(json, about), text)?;
                 return check_refusals(&importer.summary);
             }
@@ -92,7 +94,7 @@ impl Import {
             // No receipt shows a payment that an earlier run has made.
             if let Some(row) = rows.last().filter(|_| summary.already == count) {
                 let (id, instruction) = match row.earlier.as_deref() {
-                    Some(Earlier::Paid(id, made)) => (id, made),
+                    Some(Earlier::Paid(id, made)) => (id, made.as_ref()),
                     _ => (&row.prepared.id, &row.prepared.instruction),
                 };
                 let key = StateKey::new(&self.namespace, &codec::encode(id));

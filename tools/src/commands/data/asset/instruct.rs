@@ -1,7 +1,7 @@
 //! The `asset` subcommands that send one instruction.
 
 use clap::Args;
-use quipu_ledger::asset::Decimals;
+use quipu_ledger::asset::{Decimals, FreezeScope};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Name;
 
@@ -9,7 +9,10 @@ use super::context::AssetContext;
 use super::draft::{
     Deadline, Draft, DraftAction, DraftDefinition, DraftPayment, HoldReference, read_deadline, read_decimals, read_name,
 };
+use super::expired::ExpiredHolds;
+use super::id_scope::IdScope;
 use super::plan::{Plan, Step};
+use super::refund::DraftRefund;
 use crate::args::GlobalArgs;
 use crate::commands::data::tx::send::SendArgs;
 use crate::error::CliError;
@@ -30,13 +33,20 @@ struct InstructionArgs {
     sending: SendArgs,
 }
 
-/// An existing asset. Offline signing cannot read its definition, so the user states it.
+/// An existing asset.
 #[derive(Args, Debug)]
 struct AssetArgs {
     /// The asset's name.
     #[arg(long, value_parser = read_name)]
     asset: Name,
-    /// With --offline: the asset's issuer. The ledger refuses the transaction if the definition is stated wrongly.
+    #[command(flatten)]
+    stated: StatedAssetArgs,
+}
+
+/// What the user states about an asset, because offline signing cannot read it.
+#[derive(Args, Debug)]
+struct StatedAssetArgs {
+    /// With --offline: the asset's first issuer. The ledger refuses the transaction if the definition is stated wrongly.
     #[arg(long, value_name = "ACCOUNT", requires_all = ["offline", "decimals"])]
     issuer: Option<String>,
     /// With --offline: the asset's number of decimal places.
@@ -45,6 +55,9 @@ struct AssetArgs {
     /// With --offline: the asset's cap, if it has one.
     #[arg(long, value_name = "AMOUNT", requires = "issuer")]
     cap: Option<String>,
+    /// With --offline: the current issuer, if the asset has been taken over.
+    #[arg(long, value_name = "ACCOUNT", requires = "issuer")]
+    current_issuer: Option<String>,
 }
 
 #[derive(Args, Debug)]
@@ -61,9 +74,6 @@ struct PaymentArgs {
 
 #[derive(Args, Debug)]
 struct HoldArgs {
-    /// The id of the hold.
-    #[arg(value_parser = read_name)]
-    hold: Name,
     /// The payer's account. Needed only if several payers have a hold with this id.
     #[arg(long, value_name = "ACCOUNT")]
     from: Option<String>,
@@ -113,6 +123,9 @@ pub(crate) struct Transfer {
     /// The payer's account: OWNER or OWNER/LABEL (default: the sender's own).
     #[arg(long, value_name = "ACCOUNT")]
     from: Option<String>,
+    /// Within what --id is unique. A payment that was made with the other scope is recognised, except with --offline.
+    #[arg(long, value_enum, value_name = "SCOPE", default_value_t)]
+    id_scope: IdScope,
     #[command(flatten)]
     payment: PaymentArgs,
     #[command(flatten)]
@@ -131,8 +144,11 @@ pub(crate) struct Hold {
 
 #[derive(Args, Debug)]
 pub(crate) struct Post {
+    /// The id of the hold.
+    #[arg(value_parser = read_name)]
+    hold: Name,
     #[command(flatten)]
-    hold: HoldArgs,
+    filter: HoldArgs,
     /// The amount to pay (default: all that is held).
     #[arg(allow_negative_numbers = true)]
     amount: Option<String>,
@@ -142,8 +158,105 @@ pub(crate) struct Post {
 
 #[derive(Args, Debug)]
 pub(crate) struct Void {
+    /// The id of the hold.
+    #[arg(value_parser = read_name, required_unless_present = "expired")]
+    hold: Option<Name>,
+    /// Void every hold whose deadline has passed, by the time of a fresh block.
+    #[arg(long, conflicts_with_all = ["hold", "from", "id", "save", "offline"])]
+    expired: bool,
+    /// With --expired: list the holds, but send nothing.
+    #[arg(long, conflicts_with = "hold")]
+    dry_run: bool,
     #[command(flatten)]
-    hold: HoldArgs,
+    filter: HoldArgs,
+    #[command(flatten)]
+    instruction: InstructionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Refund {
+    /// The id of the transfer or the post, as the statement shows it.
+    #[arg(value_name = "ID", value_parser = read_name)]
+    original: Name,
+    /// The amount to pay back (default: all that has not been refunded).
+    #[arg(allow_negative_numbers = true)]
+    amount: Option<String>,
+    /// The account to pay back. Needed if several payers have used the id, or if the payer has left the network.
+    #[arg(long, value_name = "ACCOUNT")]
+    to: Option<String>,
+    /// The account that received the payment (default with --offline: the sender's own).
+    #[arg(long, value_name = "ACCOUNT")]
+    from: Option<String>,
+    /// Accept only a payment in this asset.
+    #[arg(long, value_parser = read_name)]
+    asset: Option<Name>,
+    #[command(flatten)]
+    stated: StatedAssetArgs,
+    #[command(flatten)]
+    instruction: InstructionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Freeze {
+    /// Let the account still receive payments.
+    #[arg(long)]
+    debits_only: bool,
+    #[command(flatten)]
+    target: Unfreeze,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Unfreeze {
+    /// The account: OWNER or OWNER/LABEL.
+    account: String,
+    #[command(flatten)]
+    asset: AssetArgs,
+    #[command(flatten)]
+    instruction: InstructionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ForceTransfer {
+    /// The frozen account: OWNER or OWNER/LABEL.
+    #[arg(long, value_name = "ACCOUNT")]
+    from: String,
+    #[command(flatten)]
+    payment: PaymentArgs,
+    #[command(flatten)]
+    instruction: InstructionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Close {
+    /// The account: OWNER or OWNER/LABEL (default: the sender's own).
+    account: Option<String>,
+    #[command(flatten)]
+    asset: AssetArgs,
+    #[command(flatten)]
+    instruction: InstructionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct SetIssuer {
+    /// The nominee: an open account in this asset. It replaces an earlier nominee.
+    #[arg(required_unless_present = "withdraw")]
+    account: Option<String>,
+    /// Withdraw the nomination.
+    #[arg(long, conflicts_with = "account")]
+    withdraw: bool,
+    #[command(flatten)]
+    asset: AssetArgs,
+    #[command(flatten)]
+    instruction: InstructionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct AcceptIssuer {
+    /// The nominated account (default: whichever of the sender's is nominated).
+    account: Option<String>,
+    /// The asset's name.
+    #[arg(long, value_parser = read_name)]
+    asset: Name,
     #[command(flatten)]
     instruction: InstructionArgs,
 }
@@ -156,8 +269,25 @@ impl InstructionArgs {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<(), CliError> {
+        self.send(action, IdScope::Owner, asset.map(AssetArgs::parts), global, output)
+    }
+
+    fn send(
+        &self,
+        action: DraftAction,
+        id_scope: IdScope,
+        asset: Option<(&Name, &StatedAssetArgs)>,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<(), CliError> {
         let (namespace, id) = (self.namespace.clone(), self.id.clone());
-        let step = Step::Instruction(Draft { namespace, id, action });
+        let step = Step::Instruction(Draft {
+            namespace,
+            id,
+            id_scope,
+            action,
+        });
+        step.check_reason(&self.sending)?;
         let session = self.sending.open(global)?;
         session.run(async {
             let Some(path) = self.sending.offline_file() else {
@@ -166,8 +296,8 @@ impl InstructionArgs {
                 return plan.send(&self.sending, None, global, output).await;
             };
             let mut context = AssetContext::offline(&session, output);
-            if let Some((name, stated)) = asset.and_then(|asset| Some((&asset.asset, asset.stated()?))) {
-                context.assume(&self.namespace, name, stated.resolve(&context, name)?);
+            if let Some((name, stated)) = asset {
+                stated.assume(&mut context, &self.namespace, name)?;
             }
             let mut plan = Plan::new(context);
             plan.add(&step, None).await?;
@@ -177,12 +307,21 @@ impl InstructionArgs {
 }
 
 impl AssetArgs {
-    fn stated(&self) -> Option<DraftDefinition> {
-        Some(DraftDefinition {
-            issuer: self.issuer.clone(),
-            decimals: self.decimals?,
-            cap: self.cap.clone(),
-        })
+    const fn parts(&self) -> (&Name, &StatedAssetArgs) {
+        (&self.asset, &self.stated)
+    }
+}
+
+impl StatedAssetArgs {
+    fn assume(&self, context: &mut AssetContext<'_>, namespace: &Namespace, asset: &Name) -> Result<(), CliError> {
+        let Some(decimals) = self.decimals else { return Ok(()) };
+        let (issuer, cap) = (self.issuer.clone(), self.cap.clone());
+        let definition = DraftDefinition { issuer, decimals, cap }.resolve(context, asset)?;
+        context.assume(namespace, asset, definition);
+        if let Some(issuer) = &self.current_issuer {
+            context.assume_issuer(namespace, asset, context.account(Some(issuer))?);
+        }
+        Ok(())
     }
 }
 
@@ -198,9 +337,9 @@ impl PaymentArgs {
 }
 
 impl HoldArgs {
-    fn reference(&self) -> HoldReference {
+    fn reference(&self, hold: &Name) -> HoldReference {
         HoldReference {
-            hold: self.hold.clone(),
+            hold: hold.clone(),
             asset: self.asset.clone(),
             from: self.from.clone(),
         }
@@ -235,33 +374,109 @@ impl Issue {
 
 impl Transfer {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::Transfer(self.payment.draft(self.from.as_ref()));
-        self.instruction.run(action, Some(&self.payment.asset), global, output)
+        self.send(
+            DraftAction::Transfer(self.payment.draft(self.from.as_ref())),
+            global,
+            output,
+        )
+    }
+
+    fn send(&self, action: DraftAction, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let asset = Some(self.payment.asset.parts());
+        self.instruction.send(action, self.id_scope, asset, global, output)
     }
 }
 
 impl Hold {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let Transfer {
-            from,
-            payment,
-            instruction,
-        } = &self.transfer;
-        let action = DraftAction::Hold(payment.draft(from.as_ref()), self.deadline);
-        instruction.run(action, Some(&payment.asset), global, output)
+        let payment = self.transfer.payment.draft(self.transfer.from.as_ref());
+        self.transfer
+            .send(DraftAction::Hold(payment, self.deadline), global, output)
     }
 }
 
 impl Post {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::Post(self.hold.reference(), self.amount.clone());
+        let action = DraftAction::Post(self.filter.reference(&self.hold), self.amount.clone());
         self.instruction.run(action, None, global, output)
     }
 }
 
 impl Void {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        self.instruction
-            .run(DraftAction::Void(self.hold.reference()), None, global, output)
+        if let Some(hold) = &self.hold {
+            let action = DraftAction::Void(self.filter.reference(hold));
+            return self.instruction.run(action, None, global, output);
+        }
+        let expired = ExpiredHolds {
+            namespace: &self.instruction.namespace,
+            asset: self.filter.asset.as_ref(),
+            is_dry_run: self.dry_run,
+        };
+        expired.void(&self.instruction.sending, global, output)
+    }
+}
+
+impl Refund {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let action = DraftAction::Refund(DraftRefund {
+            original: self.original.clone(),
+            asset: self.asset.clone(),
+            from: self.from.clone(),
+            to: self.to.clone(),
+            amount: self.amount.clone(),
+        });
+        let asset = self.asset.as_ref().map(|asset| (asset, &self.stated));
+        self.instruction.send(action, IdScope::Owner, asset, global, output)
+    }
+}
+
+impl Freeze {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let scope = if self.debits_only {
+            FreezeScope::Debits
+        } else {
+            FreezeScope::All
+        };
+        self.target.set(Some(scope), global, output)
+    }
+}
+
+impl Unfreeze {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        self.set(None, global, output)
+    }
+
+    fn set(&self, scope: Option<FreezeScope>, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let action = DraftAction::Freeze(self.asset.asset.clone(), self.account.clone(), scope);
+        self.instruction.run(action, Some(&self.asset), global, output)
+    }
+}
+
+impl ForceTransfer {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let action = DraftAction::Order(self.payment.draft(Some(&self.from)));
+        self.instruction.run(action, Some(&self.payment.asset), global, output)
+    }
+}
+
+impl Close {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let action = DraftAction::Close(self.asset.asset.clone(), self.account.clone());
+        self.instruction.run(action, Some(&self.asset), global, output)
+    }
+}
+
+impl SetIssuer {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let action = DraftAction::Nominate(self.asset.asset.clone(), self.account.clone());
+        self.instruction.run(action, Some(&self.asset), global, output)
+    }
+}
+
+impl AcceptIssuer {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let action = DraftAction::TakeOver(self.asset.clone(), self.account.clone());
+        self.instruction.run(action, None, global, output)
     }
 }

@@ -1,10 +1,13 @@
 //! `asset list`: the assets, accounts or open holds of a namespace, at one height.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use quipu_client::ReadOptions;
 use quipu_crypto::id::Height;
-use quipu_ledger::asset::{Account, OpenHold, Payment};
+use quipu_ledger::asset::{Account, OpenHold};
 use quipu_ledger::display::escape_inline;
+use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Name, Owner};
 use quipu_node::api::http::view::AccountView;
 use serde_json::{Value, json};
@@ -19,9 +22,11 @@ use crate::output::format::{pick, time_text};
 use crate::output::table::table;
 use crate::rpc::claims::parse_owner;
 
+pub(super) const HOLD_COLUMNS: &[&str] = &["id", "from", "to", "amount", "asset", "deadline"];
+
 #[derive(Args, Debug)]
 pub(crate) struct List {
-    /// List the accounts with their balances.
+    /// List the accounts with their balances and statuses.
     #[arg(long)]
     accounts: bool,
     /// List the open holds.
@@ -58,20 +63,19 @@ impl List {
         let owner = owner.transpose()?;
         let (name, columns, (rows, height)): (_, &[&str], _) = if self.accounts {
             let rows = self.account_rows(context, owner.as_ref()).await?;
-            ("accounts", &["account", "asset", "available", "held"], rows)
+            ("accounts", &["account", "asset", "available", "held", "status"], rows)
         } else if self.holds {
             let rows = self.hold_rows(context, owner.as_ref()).await?;
-            ("holds", &["id", "from", "to", "amount", "asset", "deadline"], rows)
+            ("holds", HOLD_COLUMNS, rows)
         } else {
             let rows = self.asset_rows(context, owner.as_ref()).await?;
             ("assets", &["asset", "issuer", "decimals", "cap", "issued"], rows)
         };
-        let mut text = table(columns);
-        for row in &rows {
-            text.add_row(columns.iter().map(|column| cell(row, column)));
-        }
+        let is_used = |column: &&str| rows.iter().any(|row| row.get(column).is_some_and(Value::is_string));
+        let optional = ["first_issuer", "nominee"].into_iter().filter(is_used);
+        let text = table_of(&Vec::from_iter(columns.iter().copied().chain(optional)), &rows);
         let json = json!({"namespace": namespace.as_str(), name: rows, "height": height.to_string()});
-        output.data(&json, text.trim_fmt())
+        output.data(&json, text)
     }
 
     fn options(&self) -> ReadOptions<Vec<u8>> {
@@ -89,14 +93,19 @@ impl List {
         let assets = context.assets(&self.reading.namespace).await?;
         let (listing, mut rows) = (assets.definitions(&self.options()).await?, Vec::new());
         for (asset, definition) in &listing.items {
-            if !self.selects(asset, owner, &[&definition.issuer]) {
+            let later = assets.later_issuer(asset, Some(listing.height)).await?;
+            let current = later.as_ref().unwrap_or(&definition.issuer);
+            if !self.selects(asset, owner, &[current]) {
                 continue;
             }
-            let issuer = assets.balance(&definition.issuer, asset, Some(listing.height)).await?;
+            let nominee = assets.nominee(asset).await?.filter(|_| self.reading.at.is_none());
+            let issuer = assets.balance(current, asset, Some(listing.height)).await?;
             let issued = issuer.map(|it| it.value.available.saturating_add(it.value.held).saturating_neg());
             rows.push(json!({
                 "asset": asset.as_str(),
-                "issuer": definition.issuer.to_text(&context.membership),
+                "issuer": current.to_text(&context.membership),
+                "first_issuer": later.is_some().then(|| definition.issuer.to_text(&context.membership)),
+                "nominee": nominee.map(|nominee| nominee.to_text(&context.membership)),
                 "decimals": definition.decimals.places().to_string(),
                 "cap": definition.cap.map(|cap| definition.decimals.format(cap.units())),
                 "issued": issued.map(|units| definition.decimals.format(units)),
@@ -109,13 +118,21 @@ impl List {
         let namespace = &self.reading.namespace;
         let assets = context.assets(namespace).await?;
         let (listing, mut rows) = (assets.accounts(&self.options()).await?, Vec::new());
+        let mut options = self.options();
+        options.at = Some(listing.height);
+        let statuses = assets.statuses(&options).await?.items;
+        let statuses = BTreeMap::from_iter(statuses.iter().map(|(account, asset, it)| ((account, asset), *it)));
         for (account, asset, balance) in &listing.items {
             if !self.selects(asset, owner, &[account]) {
                 continue;
             }
             let decimals = context.definition(namespace, asset).await?.decimals;
-            let view = AccountView::new(namespace, account, asset, decimals, *balance, &context.membership);
-            rows.push(Value::from_iter(pick(view, ["account", "asset", "available", "held"])));
+            let view = AccountView::new(namespace, account, asset, decimals, *balance, &context.membership)
+                .with_status(statuses.get(&(account, asset)).copied());
+            rows.push(Value::from_iter(pick(
+                view,
+                ["account", "asset", "available", "held", "status"],
+            )));
         }
         Ok((rows, listing.height))
     }
@@ -123,31 +140,38 @@ impl List {
     async fn hold_rows(&self, context: &mut AssetContext<'_>, owner: Option<&Owner>) -> Result<Rows, CliError> {
         let assets = context.assets(&self.reading.namespace).await?;
         let (listing, mut rows) = (assets.holds(&self.options()).await?, Vec::new());
-        for (
-            id,
-            OpenHold {
-                asset,
-                payment,
-                deadline,
-            },
-        ) in &listing.items
-        {
-            let Payment { from, to, amount } = payment;
-            if !self.selects(asset, owner, &[from, to]) {
-                continue;
+        for (id, hold) in &listing.items {
+            if self.selects(&hold.asset, owner, &[&hold.payment.from, &hold.payment.to]) {
+                rows.push(hold_row(context, assets.namespace(), &id.id, hold).await?);
             }
-            let decimals = context.definition(assets.namespace(), asset).await?.decimals;
-            rows.push(json!({
-                "id": id.id.as_str(),
-                "from": from.to_text(&context.membership),
-                "to": to.to_text(&context.membership),
-                "amount": decimals.format(amount.units()),
-                "asset": asset.as_str(),
-                "deadline": deadline.to_string(),
-            }));
         }
         Ok((rows, listing.height))
     }
+}
+
+pub(super) async fn hold_row(
+    context: &mut AssetContext<'_>,
+    namespace: &Namespace,
+    id: &Name,
+    hold: &OpenHold,
+) -> Result<Value, CliError> {
+    let decimals = context.definition(namespace, &hold.asset).await?.decimals;
+    Ok(json!({
+        "id": id.as_str(),
+        "from": hold.payment.from.to_text(&context.membership),
+        "to": hold.payment.to.to_text(&context.membership),
+        "amount": decimals.format(hold.payment.amount.units()),
+        "asset": hold.asset.as_str(),
+        "deadline": hold.deadline.to_string(),
+    }))
+}
+
+pub(super) fn table_of(columns: &[&str], rows: &[Value]) -> String {
+    let mut text = table(columns);
+    for row in rows {
+        text.add_row(columns.iter().map(|column| cell(row, column)));
+    }
+    text.trim_fmt()
 }
 
 /// A field of a row as the table shows it.

@@ -10,7 +10,8 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::policy::{Name, Owner};
 
 use super::context::AssetContext;
-use super::draft::{Draft, DraftAction, Prepared};
+use super::draft::{Draft, DraftAction};
+use super::prepared::Prepared;
 use crate::error::CliError;
 use crate::rpc::membership::FetchedMembership;
 
@@ -44,6 +45,14 @@ pub(super) fn namesakes(owner: &Owner) -> [Owner; 2] {
     [Owner::Member, Owner::Organisation].map(|kind| kind(owner.name().clone()))
 }
 
+/// The members and the organisations.
+pub(super) fn owners_in(membership: &Membership) -> impl Iterator<Item = Owner> {
+    let (members, organisations) = (membership.members.iter(), membership.organisations.iter());
+    let members = members.map(|it| Name::new(&it.name).map(Owner::Member));
+    let organisations = organisations.map(|it| Name::new(&it.name).map(Owner::Organisation));
+    members.chain(organisations).flatten()
+}
+
 /// The owners in earlier memberships, which are read backwards as far as necessary.
 #[derive(Default)]
 pub(super) struct PastOwners {
@@ -64,14 +73,7 @@ impl AssetContext<'_> {
             && let Some(later) = past.oldest_read.take()
             && let Ok(Some(earlier)) = later.previous(&self.session.client, self.timeout).await
         {
-            let Membership {
-                members, organisations, ..
-            } = &earlier.membership;
-            let members = members.iter().map(|it| Name::new(&it.name).map(Owner::Member));
-            let organisations = organisations
-                .iter()
-                .map(|it| Name::new(&it.name).map(Owner::Organisation));
-            past.owners.extend(members.chain(organisations).flatten());
+            past.owners.extend(owners_in(&earlier.membership));
             past.oldest_read = Some(earlier);
         }
         past.owners.contains(owner)

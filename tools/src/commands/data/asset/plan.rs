@@ -6,17 +6,18 @@
 use std::collections::BTreeSet;
 
 use quipu_client::protocol::TransactionStatus;
-use quipu_ledger::asset::Account;
+use quipu_ledger::asset::{Account, AssetAction};
 use quipu_ledger::limits::MAX_OPERATIONS;
 use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::policy::Policy;
+use quipu_ledger::policy::{Detail, Policy};
 use quipu_ledger::result::{Outcome, Reason};
 use serde_json::{Value, json};
 
 use super::context::{AssetContext, shell_word};
-use super::draft::{Draft, Prepared};
+use super::draft::{Draft, DraftAction};
 use super::explain::Refusal;
-use super::repeat;
+use super::prepared::Prepared;
+use super::{id_scope, repeat};
 use crate::args::GlobalArgs;
 use crate::commands::data::tx::send::{Executed, SendArgs};
 use crate::commands::data::tx::status_text;
@@ -27,6 +28,9 @@ use crate::output::{Output, describe, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::claims::{ClaimArgs, owners_of, parse_owner};
 use crate::rpc::refusal;
+
+/// How often a take-over is sent again because payments have changed the amount issued.
+const MAX_TAKE_OVER_RETRIES: usize = 10;
 
 /// One thing that the user asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +43,19 @@ pub(crate) enum Step {
         key: Vec<u8>,
         to: String,
     },
+}
+
+impl Step {
+    /// Fails if this is a transfer that the issuer orders, and the transaction does not say why.
+    pub(crate) fn check_reason(&self, sending: &SendArgs) -> Result<(), CliError> {
+        match self {
+            Self::Instruction(draft) if matches!(draft.action, DraftAction::Order(_)) && !sending.has_memo() => {
+                Err(CliError::usage("a forced transfer needs a reason")
+                    .hint("give it with --memo; the statements of both accounts show it"))
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 struct PlannedStep {
@@ -79,7 +96,13 @@ impl<'s> Plan<'s> {
         Ok(match step {
             Step::Operation(operation) => (vec![operation.clone()], None),
             Step::Instruction(draft) => {
-                let prepared = draft.prepare(context, &instructions_of(&self.steps)).await?;
+                if draft.action.needs_level_4() && !context.is_offline() {
+                    context.require_level_4().await?;
+                }
+                let mut prepared = draft.prepare(context, &instructions_of(&self.steps)).await?;
+                if let Some(id) = draft.id.as_ref().filter(|_| !context.is_offline()) {
+                    id_scope::adopt_used_form(&context.assets(&draft.namespace).await?, &mut prepared, id).await?;
+                }
                 context.check_namesake(draft, &prepared).await?;
                 (vec![prepared.to_put()], Some(prepared))
             }
@@ -97,10 +120,23 @@ impl<'s> Plan<'s> {
 
     /// The operations of the steps, and the guards.
     pub(crate) fn operations(&self) -> Result<Vec<Operation>, CliError> {
+        let all = instructions_of(&self.steps);
+        self.guarded_operations(&|prepared| prepared.issuer_guard(&all))
+    }
+
+    /// The same for a leg of an intent, where the issuer's guard would lock a record that all payments read.
+    pub(crate) fn leg_operations(&self) -> Result<Vec<Operation>, CliError> {
+        self.guarded_operations(&|_| None)
+    }
+
+    fn guarded_operations(
+        &self,
+        issuer_guard: &dyn Fn(&Prepared) -> Option<Operation>,
+    ) -> Result<Vec<Operation>, CliError> {
         let mut operations = Vec::from_iter(self.steps.iter().flat_map(|step| step.operations.clone()));
         let mut guards = Vec::new();
         for prepared in instructions_of(&self.steps) {
-            for guard in prepared.guards()? {
+            for guard in prepared.guards()?.into_iter().chain(issuer_guard(prepared)) {
                 if !guards.contains(&guard) {
                     guards.push(guard);
                 }
@@ -126,9 +162,17 @@ impl<'s> Plan<'s> {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<(), CliError> {
-        let operations = self.operations()?;
-        let executed = sending.execute(self.context.session, global, output, &operations, claims);
-        let mut executed = executed.await.map_err(|failure| self.with_retry_hint(failure))?;
+        let mut retries = 0..MAX_TAKE_OVER_RETRIES;
+        let mut executed = loop {
+            let operations = self.operations()?;
+            let executed = sending.execute(self.context.session, global, output, &operations, claims);
+            let executed = executed.await.map_err(|failure| self.with_retry_hint(failure))?;
+            let may_retry = executed.detail == Some(Detail::IssuerMismatch) && retries.next().is_some();
+            if !may_retry || !self.refresh_take_overs().await? {
+                break executed;
+            }
+            sending.remove_saved()?;
+        };
         let (status, sent) = (&executed.status, executed.claimed.operations.as_slice());
         let Some(index) = describe::failed_operation(status.outcome) else {
             if status.outcome != Outcome::Applied || self.has_no_instruction() {
@@ -136,7 +180,7 @@ impl<'s> Plan<'s> {
             }
             let text =
                 executed.certification.text(status_text(status)) + &instructions::lines(sent, Some(status.outcome));
-            let (mut json, warnings) = (self.json(status, sent), self.frozen_payees());
+            let (mut json, warnings) = (self.json(status, sent), self.warnings());
             for warning in &warnings {
                 output.note(format_args!("warning: {warning}"));
             }
@@ -166,15 +210,45 @@ impl<'s> Plan<'s> {
         }
     }
 
+    /// Reads the amounts of the take-overs again, and returns whether any has changed. They keep their ids.
+    async fn refresh_take_overs(&mut self) -> Result<bool, CliError> {
+        let mut has_changed = false;
+        for step in &mut self.steps {
+            let Some(prepared) = &mut step.instruction else {
+                continue;
+            };
+            let (assets, stated) = (self.context.assets(&prepared.namespace).await?, &prepared.instruction);
+            if let AssetAction::TakeOver { to, .. } = &stated.action
+                && let Some(current) = assets.take_over(&stated.asset, to.clone()).await?
+                && current != stated.action
+            {
+                prepared.instruction.action = current;
+                (step.operations, has_changed) = (vec![prepared.to_put()], true);
+            }
+        }
+        Ok(has_changed)
+    }
+
+    fn warnings(&self) -> BTreeSet<String> {
+        let (mut warnings, all) = (self.departed_payees(), instructions_of(&self.steps));
+        if all
+            .iter()
+            .any(|it| matches!(it.instruction.action, AssetAction::TakeOver { .. }))
+        {
+            warnings.insert("programs of earlier releases still name the first issuer, and issue from it".to_owned());
+        }
+        warnings
+    }
+
     /// A warning for each payee whose owner has left the network. The ledger still credits its account.
-    fn frozen_payees(&self) -> BTreeSet<String> {
+    fn departed_payees(&self) -> BTreeSet<String> {
         let payments = instructions_of(&self.steps).into_iter().filter_map(Prepared::payment);
-        let frozen = payments.filter(|payment| !payment.to.owner.is_listed_in(&self.context.membership));
+        let departed = payments.filter(|payment| !payment.to.owner.is_listed_in(&self.context.membership));
         let warning = |payee: &Account| {
             let (cause, payee) = (self.context.departure(&payee.owner), self.context.show(payee));
             format!("the owner of {payee} is no longer in the network, so nobody can spend from it: {cause}")
         };
-        frozen.map(|payment| warning(&payment.to)).collect()
+        departed.map(|payment| warning(&payment.to)).collect()
     }
 
     fn has_no_instruction(&self) -> bool {
@@ -212,6 +286,7 @@ impl<'s> Plan<'s> {
                     refused,
                     detail,
                     height: status.version.height,
+                    forecast: None,
                     earlier: &instructions_of(self.steps.get(..number).unwrap_or_default()),
                 };
                 refusal.explain(&mut self.context).await

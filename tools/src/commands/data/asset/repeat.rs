@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_client::ReadOptions;
 use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus};
-use quipu_ledger::asset::{AssetAction, RecordKey};
+use quipu_ledger::asset::{AccountStatus, AssetAction, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
@@ -13,7 +13,7 @@ use quipu_ledger::state::StateKey;
 use serde_json::{Value, json};
 
 use super::context::AssetContext;
-use super::draft::Prepared;
+use super::prepared::Prepared;
 use crate::commands::data::tx::status_text;
 use crate::commands::data::tx::wait::CertificationStatus;
 use crate::error::CliError;
@@ -43,7 +43,7 @@ struct Record {
 impl Repeat {
     /// Looks up the transaction that made `put`, an instruction that the ledger is known to hold.
     pub(crate) async fn of_put(session: &Session, put: &Operation, timeout: Duration) -> Self {
-        let original = first_writer(session, put.namespace(), put.key(), timeout).await;
+        let original = writer(session, put.namespace(), put.key(), 1, timeout).await;
         let value = match put {
             Operation::Put { value, .. } => Some(value.clone()),
             _ => None,
@@ -113,7 +113,9 @@ pub(super) async fn find(
         records.push(record);
     }
     let Some(last) = records.last() else { return Ok(None) };
-    let original = first_writer(context.session, &last.namespace, &last.key, context.timeout).await;
+    // An account was opened by the first write of its balance. Any other record has its value from the latest write.
+    let versions = if last.value.is_some() { usize::MAX } else { 1 };
+    let original = writer(context.session, &last.namespace, &last.key, versions, context.timeout).await;
     let was_made = |write: &&Operation| original.as_ref().is_some_and(|(_, made)| made.contains(write));
     Ok(other_writes.iter().all(was_made).then_some(Repeat {
         original,
@@ -122,7 +124,7 @@ pub(super) async fn find(
     }))
 }
 
-/// The key that shows that the instruction is in effect: its id, or else the asset or account that it would create.
+/// The key that shows that the instruction is in effect: its id, or else the record that it would write.
 async fn record_of(context: &mut AssetContext<'_>, prepared: &Prepared) -> Result<Option<Record>, CliError> {
     if !context.acts_for(&prepared.id.owner) {
         return Ok(None);
@@ -136,12 +138,25 @@ async fn record_of(context: &mut AssetContext<'_>, prepared: &Prepared) -> Resul
         };
         return Ok(prepared.is_repeat_of(&stored.value).then_some(record));
     }
+    let is_closed = async |account| {
+        let status = assets.status(account, asset, None).await;
+        status.map(|status| status == Some(AccountStatus::Closed))
+    };
     let (key, value) = match &prepared.instruction.action {
         AssetAction::Define(wanted) if assets.definition(asset).await?.as_ref() == Some(wanted) => {
             (RecordKey::Asset(asset.clone()), Some(codec::encode(wanted)))
         }
-        AssetAction::Open(account) if assets.balance(account, asset, None).await?.is_some() => {
+        AssetAction::Open(account)
+            if assets.balance(account, asset, None).await?.is_some() && !is_closed(account).await? =>
+        {
             (RecordKey::Account(account.clone(), asset.clone()), None)
+        }
+        AssetAction::Close(account) if is_closed(account).await? => (
+            RecordKey::Status(account.clone(), asset.clone()),
+            Some(codec::encode(&AccountStatus::Closed)),
+        ),
+        AssetAction::TakeOver { to, .. } if assets.later_issuer(asset, None).await?.as_ref() == Some(to) => {
+            (RecordKey::Issuer(asset.clone()), Some(codec::encode(to)))
         }
         _ => return Ok(None),
     };
@@ -149,16 +164,18 @@ async fn record_of(context: &mut AssetContext<'_>, prepared: &Prepared) -> Resul
     Ok(Some(Record { namespace, key, value }))
 }
 
-async fn first_writer(
+/// The transaction that wrote the last of the first `versions` values of a key.
+async fn writer(
     session: &Session,
     namespace: &Namespace,
     key: &[u8],
+    versions: usize,
     timeout: Duration,
 ) -> Option<(TransactionStatus, Vec<Operation>)> {
     let mut first = ReadOptions::default();
-    first.limit = 1;
+    first.limit = versions;
     let history = session.client.history(namespace, key, &first, timeout).await.ok()?;
-    let (id, expires_at) = (history.items.first()?.id, None);
+    let (id, expires_at) = (history.items.last()?.id, None);
     let ResponseBody::Executed(status) = session
         .call(RequestBody::Lookup { id, expires_at }, timeout)
         .await

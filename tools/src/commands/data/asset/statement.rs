@@ -1,8 +1,9 @@
 //! `asset statement`: the postings of an account as text, JSON or CSV. Each page is printed before the next is read.
 
 use clap::Args;
-use quipu_client::ReadOptions;
-use quipu_ledger::asset::{Decimals, Posting};
+use quipu_client::{Assets, ClientError, Listing, ReadError, ReadOptions};
+use quipu_crypto::id::{Height, TimeMs};
+use quipu_ledger::asset::{Account, Decimals, PostingKind, StatementFilter, StatementLine};
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Version;
@@ -20,7 +21,8 @@ use crate::output::format::{read_version, time_text, to_json};
 
 /// The number of postings that are read and printed at a time.
 const PAGE_POSTINGS: usize = 1000;
-const CSV_HEADER: &str = "time,kind,id,counterparty,amount,asset,balance,available,held,hold,height,transaction\n";
+const CSV_HEADER: &str =
+    "time,kind,id,counterparty,amount,asset,balance,available,held,hold,height,transaction,memo,original\n";
 
 #[derive(Args, Debug)]
 // A printed continuation can be appended to a command that already has these options.
@@ -37,7 +39,20 @@ pub(crate) struct Statement {
     /// Stop after the transaction that reaches this many postings (default: no limit).
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
-    /// List only the postings after this transaction.
+    /// List only the postings from this time on: a date, which starts at midnight UTC, or a time such as
+    /// 2030-01-31T17:00:00+01:00.
+    #[arg(long, value_name = "TIME", value_parser = read_time)]
+    since: Option<TimeMs>,
+    /// List only the postings before this date or time.
+    #[arg(long, value_name = "TIME", value_parser = read_time)]
+    until: Option<TimeMs>,
+    /// List the newest postings first.
+    #[arg(long)]
+    reverse: bool,
+    /// List only the postings whose memo contains this text, in any letter case. This reads all postings of the period.
+    #[arg(long, value_name = "TEXT")]
+    memo: Option<String>,
+    /// List only the postings that follow this transaction in the statement's order.
     #[arg(long, value_name = "HEIGHT.POSITION", value_parser = read_version)]
     after: Option<Version>,
     #[command(flatten)]
@@ -51,8 +66,19 @@ enum Format {
     Csv,
 }
 
+/// The result of one read, from a node of any release.
+struct Page {
+    items: Vec<StatementLine>,
+    next: Option<Version>,
+    height: Height,
+}
+
 impl Statement {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        if self.since.zip(self.until).is_some_and(|(since, until)| since >= until) {
+            return Err(CliError::usage("--until must be later than --since")
+                .hint("--until is exclusive, so for one day give the date of the next"));
+        }
         self.reading
             .run(global, output, async |context| self.show(context, output).await)
     }
@@ -70,7 +96,16 @@ impl Statement {
             (false, false) => Format::Text,
         };
         let mut pending = match format {
-            Format::Text => text_line(["time", "kind", "amount", "balance", "held", "counterparty", "id"]),
+            Format::Text => text_line([
+                "time",
+                "kind",
+                "amount",
+                "balance",
+                "held",
+                "counterparty",
+                "id",
+                "memo",
+            ]),
             Format::Csv => CSV_HEADER.to_owned(),
             Format::Json => {
                 let [account, asset] = [account.to_text(&context.membership).as_str(), asset.as_str()].map(Value::from);
@@ -81,14 +116,22 @@ impl Statement {
         let (mut options, mut count) = (ReadOptions::default(), 0_usize);
         (options.after, options.at) = (self.after, self.reading.at);
         let (next, height) = loop {
-            options.limit = limit.saturating_sub(count).min(PAGE_POSTINGS);
-            let page = assets.statement(&account, asset, &options).await?;
-            let page = page.ok_or_else(|| self.reading.no_account(context, asset, &account))?;
-            for posting in &page.items {
+            let wanted = limit.saturating_sub(count);
+            options.limit = if self.memo.is_some() {
+                PAGE_POSTINGS
+            } else {
+                wanted.min(PAGE_POSTINGS)
+            };
+            let page = self.read_page(&assets, &account, &options).await?;
+            let mut page = page.ok_or_else(|| self.reading.no_account(context, asset, &account))?;
+            if let Some(text) = &self.memo {
+                page.keep_matches(text, wanted);
+            }
+            for line in &page.items {
                 if format == Format::Json && count > 0 {
                     pending.push(',');
                 }
-                pending += &self.render(posting, format, decimals, &context.membership);
+                pending += &self.render(line, format, decimals, &context.membership);
                 count = count.saturating_add(1);
             }
             output.bytes(std::mem::take(&mut pending).as_bytes())?;
@@ -107,7 +150,31 @@ impl Statement {
         Ok(())
     }
 
-    fn render(&self, posting: &Posting, format: Format, decimals: Decimals, membership: &Membership) -> String {
+    /// Nodes of earlier releases know neither filters nor memos, but can still serve a plain statement.
+    async fn read_page(
+        &self,
+        assets: &Assets,
+        account: &Account,
+        options: &ReadOptions<Version>,
+    ) -> Result<Option<Page>, CliError> {
+        let (since, until, reverse) = (self.since, self.until, self.reverse);
+        let filter = StatementFilter { since, until, reverse };
+        match assets.statement_lines(account, &self.asset, filter, options).await {
+            Err(error @ ReadError::Client(ClientError::Protocol { .. })) => {
+                if filter != StatementFilter::default() || self.memo.is_some() {
+                    return Err(
+                        CliError::from(error).hint("update the nodes, or omit --since, --until, --reverse and --memo")
+                    );
+                }
+                let page = assets.statement(account, &self.asset, options).await?;
+                Ok(page.map(Page::from_listing))
+            }
+            page => Ok(page?.map(Page::from_listing)),
+        }
+    }
+
+    fn render(&self, line: &StatementLine, format: Format, decimals: Decimals, membership: &Membership) -> String {
+        let (posting, original) = (&line.posting, line.original.as_ref().map(|original| &original.id));
         let balance = posting.available.saturating_add(posting.held);
         let [amount, balance, available, held] =
             [posting.amount, balance, posting.available, posting.held].map(|units| decimals.format(units));
@@ -115,7 +182,12 @@ impl Statement {
         let (counterparty, hold) = (posting.counterparty.to_text(membership), posting.hold.as_ref());
         match format {
             Format::Text => {
-                let id = hold.map_or_else(|| id.to_string(), |hold| format!("{id} (hold {hold})"));
+                let id = match (hold, original) {
+                    (Some(hold), _) => format!("{id} (hold {hold})"),
+                    (_, Some(original)) => format!("{id} (for {original})"),
+                    _ if posting.kind == PostingKind::Order => format!("{id} (ordered by the issuer)"),
+                    _ => id.to_string(),
+                };
                 text_line([
                     &time,
                     kind,
@@ -124,31 +196,69 @@ impl Statement {
                     &held,
                     &escape_inline(counterparty.as_bytes()),
                     &id,
+                    &escape_inline(&line.memo),
                 ])
             }
             Format::Csv => {
-                let hold = hold.map(Name::as_str).unwrap_or_default();
-                let [id, counterparty, asset, hold] =
-                    [id.as_str(), &counterparty, self.asset.as_str(), hold].map(csv_text);
+                let [hold, original] = [hold, original].map(|id| id.map(Name::as_str).unwrap_or_default());
+                let memo = csv_text(&line.memo);
+                let [id, counterparty, asset, hold, original] =
+                    [id.as_str(), &counterparty, self.asset.as_str(), hold, original].map(csv_text);
                 let (height, transaction) = (posting.version.height, posting.transaction);
                 format!(
                     "{time},{kind},{id},{counterparty},{amount},{asset},{balance},{available},{held},{hold},{height},\
-                     {transaction}\n"
+                     {transaction},{memo},{original}\n"
                 )
             }
-            Format::Json => to_json(PostingView::new(posting, decimals, membership)).to_string(),
+            Format::Json => to_json(PostingView::of_line(line, decimals, membership)).to_string(),
         }
     }
 }
 
-fn text_line([time, kind, amount, balance, held, counterparty, id]: [&str; 7]) -> String {
-    format!("{time:<24}  {kind:<8}  {amount:>12}  {balance:>12}  {held:>10}  {counterparty:<16}  {id}\n")
+impl Page {
+    fn from_listing(listing: Listing<impl Into<StatementLine>, Version>) -> Self {
+        Self {
+            items: listing.items.into_iter().map(Into::into).collect(),
+            next: listing.next,
+            height: listing.height,
+        }
+    }
+
+    /// Keeps the lines whose memo contains `text`, up to the end of the transaction that reaches `limit`.
+    fn keep_matches(&mut self, text: &str, limit: usize) {
+        let text = text.to_lowercase();
+        self.items
+            .retain(|line| String::from_utf8_lossy(&line.memo).to_lowercase().contains(&text));
+        let last = self.items.get(limit.saturating_sub(1)).map(|line| line.posting.version);
+        let mut surplus = self.items.iter().enumerate().skip(limit);
+        if let Some((end, _)) = surplus.find(|(_, line)| Some(line.posting.version) != last) {
+            self.items.truncate(end);
+            self.next = last;
+        }
+    }
+}
+
+/// Reads a date, or a time with its offset. No block is older than 1970.
+fn read_time(text: &str) -> Result<TimeMs, &'static str> {
+    let time = text
+        .parse::<jiff::Timestamp>()
+        .or_else(|_| format!("{text}T00:00:00Z").parse());
+    time.map(|time| TimeMs(time.as_millisecond().try_into().unwrap_or(0)))
+        .map_err(|_| "give a date such as 2030-01-31, or a time with its offset, such as 2030-01-31T17:00:00Z")
+}
+
+fn text_line([time, kind, amount, balance, held, counterparty, id, memo]: [&str; 8]) -> String {
+    let start = format!("{time:<24}  {kind:<8}  {amount:>12}  {balance:>12}  {held:>10}  {counterparty:<16}");
+    match memo {
+        "" => format!("{start}  {id}\n"),
+        _ => format!("{start}  {id:<24}  {memo}\n"),
+    }
 }
 
 /// A user's text as a CSV cell that a spreadsheet does not run. Control characters are escaped, and a formula gets a
 /// leading apostrophe. So does one after a semicolon, where spreadsheets in many countries start a new cell.
-fn csv_text(text: &str) -> String {
-    let escaped = escape_inline(text.as_bytes());
+fn csv_text(text: impl AsRef<[u8]>) -> String {
+    let escaped = escape_inline(text.as_ref());
     let parts = escaped.split(';').map(|part| {
         let start = part.trim_start_matches(|it: char| it.is_whitespace() || it == '"');
         let is_formula = start.starts_with(['=', '+', '-', '@', '\u{ff1d}', '\u{ff0b}', '\u{ff0d}', '\u{ff20}']);

@@ -33,7 +33,8 @@ pub(crate) struct Apply {
     /// also has "value". A require has one of "absent": true, "present": true, "value" or "version":
     /// "HEIGHT.POSITION". Keys and values are strings, or {"hex": "00ff"} for binary data.
     ///
-    /// "op" can also be "define", "open", "issue", "transfer", "hold", "post" or "void", with the arguments of that
+    /// "op" can also be "define", "open", "issue", "transfer", "hold", "post", "void", "refund" (of "original"),
+    /// "freeze", "unfreeze", "force-transfer", "close", "set-issuer" or "accept-issuer", with the arguments of that
     /// `quipu asset` command as fields, such as "asset", "amount": "12.50", "to" and "id". If they have ids, applying the
     /// file again pays nothing. "hand-over" gives the owned "key" to the owner "to".
     file: PathBuf,
@@ -88,6 +89,7 @@ impl Apply {
                 None => AssetContext::online(&session, output).await?,
             });
             for (line, step) in &steps {
+                step.check_reason(&self.sending)?;
                 plan.add(step, Some(*line)).await?;
             }
             let Some(path) = offline_file else {

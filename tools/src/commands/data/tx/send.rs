@@ -196,7 +196,12 @@ impl SendArgs {
         Ok(executed)
     }
 
-    fn remove_saved(&self) -> Result<(), CliError> {
+    pub(crate) fn has_memo(&self) -> bool {
+        !self.memo.trim().is_empty()
+    }
+
+    /// Removes the saved transaction, so that its replacement can be saved.
+    pub(crate) fn remove_saved(&self) -> Result<(), CliError> {
         let remove = |path: &Path| std::fs::remove_file(path).map_err(|error| CliError::file(path, "replace", &error));
         self.save.as_deref().map_or(Ok(()), remove)
     }

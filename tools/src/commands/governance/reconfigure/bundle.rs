@@ -161,7 +161,7 @@ fn require_member(session: &Session, membership: &Membership) -> Result<(), CliE
 }
 
 /// Fails if the leader would refuse the membership change because of its content.
-fn check_change(before: &Membership, change: &SignedRequest) -> Result<(), CliError> {
+pub(super) fn check_change(before: &Membership, change: &SignedRequest) -> Result<(), CliError> {
     if !before.parameters.certificates {
         let text = "this network has no certificates, so its membership cannot change";
         return Err(CliError::new(ExitKind::Rejected, "invalid_change", text));

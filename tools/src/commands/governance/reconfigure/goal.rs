@@ -20,10 +20,12 @@ pub(crate) enum Goal {
     Level(Level),
     /// The namespace has this policy.
     Policy(Namespace, Policy),
+    /// The namespace has the assets policy, and its issuers may freeze accounts.
+    Controls(Namespace),
 }
 
 impl Goal {
-    /// The requests, without approvals, that a chain with `governance` still needs.
+    /// The upgrade and the policy, without approvals, that a chain with `governance` still needs.
     pub(super) fn requests(
         &self,
         governance: &ChainGovernance,
@@ -31,9 +33,10 @@ impl Goal {
         expires_at: TimeMs,
     ) -> RequestBundle {
         let mut bundle = RequestBundle::default();
-        let level = match self {
-            Self::Level(level) => *level,
-            Self::Policy(..) => Level::POLICIES,
+        let (level, policy) = match self {
+            Self::Level(level) => (*level, None),
+            Self::Policy(namespace, policy) => (Level::POLICIES, Some((namespace, policy))),
+            Self::Controls(namespace) => (Level::PAYMENTS, Some((namespace, &Policy::Assets))),
         };
         if governance.level < level {
             let request = Upgrade {
@@ -44,7 +47,7 @@ impl Goal {
             let approvals = Vec::new();
             bundle.upgrade = Some(Approved { request, approvals });
         }
-        if let Self::Policy(namespace, policy) = self
+        if let Some((namespace, policy)) = policy
             && governance.policy(namespace) != Some(*policy)
         {
             let request = GovernanceRequest {
@@ -63,6 +66,7 @@ impl Goal {
     pub(super) fn reached_text(&self, governance: &ChainGovernance) -> String {
         match self {
             Self::Level(_) => format!("the chain already has protocol level {}", governance.level),
+            Self::Controls(namespace) => format!("namespace {namespace} already allows controls"),
             Self::Policy(namespace, policy) => {
                 format!(
                     "namespace {namespace} already has the policy {} and these writers",
@@ -71,6 +75,27 @@ impl Goal {
             }
         }
     }
+}
+
+/// Adds the request for controls to `bundle`. A bundle has room for one governance request, so if it has a policy, its
+/// content is returned, to be sent first. The membership change comes last, so no account is older than the controls.
+pub(super) fn add_controls(
+    bundle: &mut RequestBundle,
+    namespace: &Namespace,
+    governance: &ChainGovernance,
+    network: NetworkId,
+    expires_at: TimeMs,
+) -> Option<RequestBundle> {
+    let first = bundle.policy.is_some().then(|| std::mem::take(bundle));
+    let request = GovernanceRequest {
+        network,
+        sequence: governance.next_sequence.saturating_add(first.is_some().into()),
+        expires_at,
+        action: GovernanceAction::AllowControls(namespace.clone()),
+    };
+    let approvals = Vec::new();
+    bundle.policy = Some(Approved { request, approvals });
+    first
 }
 
 /// The namespace and the policy of a request. `None` for any other action.

@@ -11,6 +11,7 @@ use super::await_stable_membership;
 use super::validation::{normalise, validate};
 use crate::commands::governance::agreement::refuse_revoked;
 use crate::error::CliError;
+use crate::rpc::levels::has_controls;
 use crate::rpc::shard_set::{Shard, ShardSet};
 
 /// The requests that make a ledger like the other shards.
@@ -18,7 +19,7 @@ use crate::rpc::shard_set::{Shard, ShardSet};
 pub(crate) struct Inheritance {
     pub(super) network: NetworkId,
     pub(super) level: Level,
-    /// The policies of the namespaces that it gains.
+    /// The policies and controls of the namespaces that it gains.
     pub(super) policies: Vec<GovernanceAction>,
     /// Its next membership, if that differs from the current one.
     pub(super) membership: Option<Membership>,
@@ -65,13 +66,17 @@ impl Inheritance {
         let own = ledger.governance().await?;
         let is_gained =
             |name| before.rights(name).is_none() && after.rights(name).is_some() && own.policy(name).is_none();
-        let policies = model.governance.policies.iter().filter(|(name, _)| is_gained(name));
+        let mut policies = Vec::new();
+        for (name, policy) in model.governance.policies.iter().filter(|(name, _)| is_gained(name)) {
+            policies.push(GovernanceAction::SetPolicy(name.clone(), *policy));
+            if has_controls(&model.session.client, &model.governance, name, ledger.timeout).await? {
+                policies.push(GovernanceAction::AllowControls(name.clone()));
+            }
+        }
         Ok(Self {
             network,
             level: model.governance.level,
-            policies: policies
-                .map(|(name, policy)| GovernanceAction::SetPolicy(name.clone(), *policy))
-                .collect(),
+            policies,
             revokes_sender: after.member(&ledger.key.public()).is_none(),
             membership: Some(after).filter(|after| *after != before),
         })

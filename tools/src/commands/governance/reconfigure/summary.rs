@@ -149,6 +149,7 @@ fn action_text(action: &GovernanceAction, network: NetworkId) -> String {
             )
         }
         GovernanceAction::SetRing(namespace, ring) => format!("spreads namespace {namespace} {}", ring_text(ring)),
+        GovernanceAction::AllowControls(namespace) => format!("allows controls in namespace {namespace}, for ever"),
         _ => printable(&format!("performs {action:?}")),
     }
 }
@@ -184,6 +185,19 @@ impl DescribeRequest for RequestBundle {
                  still submit, read and verify receipts, but no longer replay the chain"
                     .to_owned(),
             );
+            if request.level >= Level::PAYMENTS {
+                lines.push(
+                    "update every relayer too: one of an earlier release cannot record the refusals of level 4, so a \
+                     refused intent would keep its locks until its deadline"
+                        .to_owned(),
+                );
+            }
+        }
+        if let Some(GovernanceAction::AllowControls(namespace)) = self.policy.as_ref().map(|it| &it.request.action) {
+            lines.push(format!(
+                "every issuer in '{namespace}' gains the power to freeze accounts in its asset, existing ones too, and \
+                 to transfer their funds without the owner's consent; this cannot be undone"
+            ));
         }
         if let Some(change) = &self.change {
             lines.extend(warnings(before, &change.request.membership));

@@ -19,7 +19,7 @@ use quipu_ledger::shard::stored_key;
 use super::{file, show};
 use crate::args::GlobalArgs;
 use crate::commands::data::asset::context::AssetContext;
-use crate::commands::data::asset::plan::Plan;
+use crate::commands::data::asset::plan::{Plan, Step};
 use crate::commands::data::tx::apply::read_steps;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -147,12 +147,20 @@ impl New {
     ) -> Result<Vec<Operation>, CliError> {
         let mut plan = Plan::new(context);
         for (line, step) in read_steps(file, &self.namespace)? {
+            if matches!(&step, Step::Instruction(draft) if draft.action.needs_level_4()) {
+                let text = format!(
+                    "{}: line {line}: an intent cannot freeze, unfreeze or close an account, force a transfer, refund, \
+                     or change an issuer",
+                    file.display()
+                );
+                return Err(CliError::usage(text).hint("send that instruction with `quipu tx apply` or `quipu asset`"));
+            }
             plan.add(&step, Some(line)).await.map_err(|error| CliError {
                 message: format!("{}: {}", file.display(), error.message),
                 ..error
             })?;
         }
-        let mut operations = plan.operations()?;
+        let mut operations = plan.leg_operations()?;
         for operation in &mut operations {
             if ledger.ring(operation.namespace()).await?.is_some() {
                 let (Operation::Put { key, .. } | Operation::Delete { key, .. } | Operation::Require { key, .. }) =

@@ -17,13 +17,14 @@ use quipu_ledger::policy::Owner;
 
 use super::ids;
 use super::payments::PaymentRow;
+use crate::commands::data::asset::id_scope::{IdScope, payer};
 use crate::commands::data::asset::owners::{Kinds, namesakes};
 use crate::error::CliError;
 
 /// What the ledger holds about a row.
 pub(super) enum Earlier {
     /// The row was paid under this id, with this instruction.
-    Paid(InstructionId, Instruction),
+    Paid(InstructionId, Box<Instruction>),
     /// Another spelling of the row's id has been used for something else.
     IdUsed(InstructionId),
     /// The same payment was made under an id that may or may not be the row's.
@@ -40,6 +41,7 @@ struct Group {
 struct Matcher<'r> {
     rows: &'r mut [PaymentRow],
     has_derived_ids: bool,
+    scope: IdScope,
     groups: HashMap<Vec<u8>, Group>,
     /// The rows by their content and each form of their id; see [`similarity_keys`].
     similar: HashMap<Vec<u8>, Vec<usize>>,
@@ -49,13 +51,14 @@ struct Matcher<'r> {
 pub(super) async fn find(
     rows: &mut [PaymentRow],
     has_derived_ids: bool,
+    scope: IdScope,
     assets: &Assets,
     membership: &Membership,
 ) -> Result<(), CliError> {
     let payers = BTreeSet::from_iter(rows.iter().map(|row| &row.prepared.id.owner));
     let payers = payers.into_iter().filter(|payer| payer.is_listed_in(membership));
     let owners: BTreeSet<Owner> = payers.flat_map(namesakes).collect();
-    let mut matcher = Matcher::new(rows, has_derived_ids);
+    let mut matcher = Matcher::new(rows, has_derived_ids, scope);
     for owner in owners {
         // Instructions never change, so the pages need not be of one height.
         let mut options = ReadOptions::default();
@@ -76,11 +79,11 @@ pub(super) async fn find(
 }
 
 impl<'r> Matcher<'r> {
-    fn new(rows: &'r mut [PaymentRow], has_derived_ids: bool) -> Self {
+    fn new(rows: &'r mut [PaymentRow], has_derived_ids: bool, scope: IdScope) -> Self {
         let (mut groups, mut similar) = (HashMap::<_, Group>::new(), HashMap::<_, Vec<_>>::new());
         for (index, row) in rows.iter().enumerate() {
-            let (id, instruction) = (&row.prepared.id, &row.prepared.instruction);
-            let identity = Self::identity(id, instruction, has_derived_ids);
+            let (id, instruction) = (row.written_id.as_str(), &row.prepared.instruction);
+            let identity = Self::identity(&row.prepared.id.owner, id, instruction, has_derived_ids, scope);
             groups.entry(identity).or_default().rows.push(index);
             if !has_derived_ids {
                 for key in similarity_keys(id, instruction, true) {
@@ -91,31 +94,47 @@ impl<'r> Matcher<'r> {
         Self {
             rows,
             has_derived_ids,
+            scope,
             groups,
             similar,
         }
     }
 
     /// What all spellings of a payment share: the payer's name and the id, or the batch's name and the content.
-    fn identity(id: &InstructionId, instruction: &Instruction, is_derived: bool) -> Vec<u8> {
+    fn identity(owner: &Owner, id: &str, instruction: &Instruction, is_derived: bool, scope: IdScope) -> Vec<u8> {
         if is_derived {
-            let batch = ids::batch_of(id.id.as_str()).map(ids::normalise_text);
+            let batch = ids::batch_of(id).map(ids::normalise_text);
             return codec::encode(&(batch, content(instruction)));
         }
-        codec::encode(&(id.owner.name(), ids::canonical(id.id.as_str())))
+        codec::encode(&(owner.name(), scope.prefix(instruction), ids::canonical(id)))
     }
 
     fn add_stored(&mut self, id: &InstructionId, instruction: &Instruction) {
-        let identity = Self::identity(id, instruction, self.has_derived_ids);
-        if let Some(group) = self.groups.get_mut(&identity) {
+        // The id may have been written with either scope. The reading in the import's own scope goes first.
+        let (whole, prefix) = (id.id.as_str(), IdScope::Account.prefix(instruction));
+        let stripped = whole
+            .strip_prefix(&prefix)
+            .filter(|_| !prefix.is_empty() && !self.has_derived_ids);
+        let readings = match self.scope {
+            IdScope::Owner => [Some(whole), stripped],
+            IdScope::Account => [stripped, Some(whole)],
+        };
+        let mut keys = Vec::new();
+        for written in readings.into_iter().flatten() {
+            keys.extend(similarity_keys(written, instruction, false));
+            let identity = Self::identity(&id.owner, written, instruction, self.has_derived_ids, self.scope);
+            let Some(group) = self.groups.get_mut(&identity) else {
+                continue;
+            };
             let mut rows = group.rows.iter().filter_map(|index| self.rows.get(*index));
-            let is_claimed = self.has_derived_ids || rows.any(|row| is_payment_of(row, instruction));
-            group.stored.insert(id.clone(), instruction.clone());
+            let is_claimed = self.has_derived_ids || rows.clone().any(|row| is_payment_of(row, instruction));
+            if is_claimed || written == whole || rows.any(|row| Some(&row.payment.from) == payer(instruction)) {
+                group.stored.insert(id.clone(), instruction.clone());
+            }
             if is_claimed {
                 return;
             }
         }
-        let keys = similarity_keys(id, instruction, false);
         for index in keys.iter().filter_map(|key| self.similar.get(key)).flatten() {
             if let Some(row) = self.rows.get_mut(*index).filter(|row| is_payment_of(row, instruction)) {
                 row.earlier = Some(Box::new(Earlier::Similar(id.clone())));
@@ -137,7 +156,7 @@ impl<'r> Matcher<'r> {
                 let paid = candidates.find(|(_, made)| self.has_derived_ids || is_payment_of(row, made));
                 let paid = paid.map(|(id, _)| id.clone());
                 if let Some((id, made)) = paid.and_then(|id| stored.remove_entry(&id)) {
-                    row.earlier = Some(Box::new(Earlier::Paid(id, made)));
+                    row.earlier = Some(Box::new(Earlier::Paid(id, Box::new(made))));
                 } else if stored.contains_key(own) {
                     row.earlier = None; // The lookup of the id explains this refusal.
                 } else if let Some(id) = stored.keys().find(|id| row.payer_kinds.admit(&own.owner, &id.owner)) {
@@ -175,8 +194,8 @@ fn content(instruction: &Instruction) -> Option<Vec<u8>> {
 
 /// Keys of which a row and a stored payment share one if their content is equal and their ids are similar: equal when
 /// folded, or one a rounding of the other. Each key says whose id was rounded, because neighbouring ids round alike.
-fn similarity_keys(id: &InstructionId, instruction: &Instruction, is_row: bool) -> Vec<Vec<u8>> {
-    let (content, folded) = (content(instruction), ids::folded(id.id.as_str()));
+fn similarity_keys(id: &str, instruction: &Instruction, is_row: bool) -> Vec<Vec<u8>> {
+    let (content, folded) = (content(instruction), ids::folded(id));
     let key = |id: &str, is_row_rounded: Option<bool>| codec::encode(&(&content, id, is_row_rounded));
     let mut keys = Vec::from_iter(ids::rounded(&folded).iter().map(|id| key(id, Some(is_row))));
     if !keys.is_empty() {

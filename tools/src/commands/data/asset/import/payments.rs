@@ -3,16 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use clap::Args;
+use futures_util::future::try_join_all;
 use quipu_ledger::asset::Payment;
+use quipu_ledger::limits::MAX_MEMO_BYTES;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Name;
 
 use super::amounts::{self, DecimalMark, Notation};
 use super::earlier::{self, Earlier};
 use super::ids;
-use crate::commands::data::asset::context::AssetContext;
-use crate::commands::data::asset::draft::{Draft, DraftAction, DraftPayment, Prepared, read_name};
+use crate::commands::data::asset::context::{AssetContext, CONCURRENT_READS};
+use crate::commands::data::asset::draft::{Draft, DraftAction, DraftPayment, read_name};
+use crate::commands::data::asset::id_scope::{IdScope, adopt_used_form};
 use crate::commands::data::asset::owners::{Kinds, namesakes};
+use crate::commands::data::asset::prepared::Prepared;
 use crate::commands::data::tx::import::survey::looks_rounded;
 use crate::error::CliError;
 use crate::records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, is_padding, quoted};
@@ -49,6 +53,12 @@ pub(super) struct ColumnArgs {
     /// The column with the asset (default: asset, or else currency).
     #[arg(long, value_name = "FIELD")]
     asset_column: Option<String>,
+    /// The column with the payment's reference, which statements show; at most 1024 bytes (default: none).
+    #[arg(long, value_name = "FIELD")]
+    memo_column: Option<String>,
+    /// Within what an id is unique. A row that was paid with the other scope is recognised.
+    #[arg(long, value_enum, value_name = "SCOPE", default_value_t, conflicts_with = "batch")]
+    id_scope: IdScope,
     /// The decimal mark of the amounts. Needed for amounts such as 1,000 or 12.500, which have two readings.
     #[arg(long, value_enum, value_name = "MARK")]
     decimal_mark: Option<DecimalMark>,
@@ -79,6 +89,8 @@ struct WrittenRow {
     line: u64,
     id: Option<Name>,
     payment: DraftPayment,
+    /// `None` if the row lacks the field.
+    memo: Option<Vec<u8>>,
     is_amount_json_number: bool,
 }
 
@@ -87,6 +99,9 @@ pub(super) struct PaymentRow {
     pub(super) line: u64,
     pub(super) payment: Payment,
     pub(super) prepared: Prepared,
+    /// The id without the prefix of its scope.
+    pub(super) written_id: Name,
+    pub(super) memo: Vec<u8>,
     pub(super) payer_kinds: Kinds,
     pub(super) payee_kinds: Kinds,
     /// If this is set, the row must not be sent.
@@ -112,6 +127,7 @@ impl<'a> PaymentFile<'a> {
                     line: row.line,
                     id: columns.id(&row, records.findings())?,
                     payment,
+                    memo: columns.memo(&row)?,
                     is_amount_json_number: row
                         .find(&columns.amount_column)?
                         .is_some_and(|it| row.is_json_number(it)),
@@ -121,6 +137,12 @@ impl<'a> PaymentFile<'a> {
         }
         if rows.is_empty() {
             return Err(input.to_cli_error(InputError::whole("holds no records")));
+        }
+        if let Some(column) = &columns.memo_column
+            && rows.iter().all(|row| row.memo.is_none())
+        {
+            let problem = InputError::whole(format!("has no field {}", quoted(column)));
+            return Err(input.to_cli_error(problem.with_hint("check the name after --memo-column")));
         }
         input.check_unchanged()?;
         let has_decimal_comma = |row: &WrittenRow| amounts::apparent_mark(&row.payment.amount) == ',';
@@ -142,17 +164,23 @@ impl<'a> PaymentFile<'a> {
     ) -> Result<(Vec<PaymentRow>, InputDiagnostics), CliError> {
         let (mut rows, mut index_of_id) = (Vec::<PaymentRow>::new(), BTreeMap::new());
         let (ColumnArgs { batch, exact_ids, .. }, mut occurrences) = (self.columns, HashMap::new());
+        let scope = self.columns.id_scope;
         for written in std::mem::take(&mut self.rows) {
             let mut row = self.resolve(written, context, namespace).await?;
             if let Some(batch) = batch {
                 row.prepared.id.id = ids::derive(batch, &row.prepared.instruction, &mut occurrences)?;
+                row.written_id = row.prepared.id.id.clone();
             }
-            let id = &row.prepared.id.id;
+            let id = &row.written_id;
             let key = if *exact_ids {
                 id.as_str().to_owned()
             } else {
                 ids::canonical(id.as_str())
             };
+            let key = (
+                row.prepared.id.owner.clone(),
+                scope.prefix(&row.prepared.instruction) + &key,
+            );
             match rows.get(*index_of_id.entry(key).or_insert(rows.len())) {
                 None => rows.push(row),
                 Some(first) if first.prepared.instruction == row.prepared.instruction => {
@@ -161,14 +189,27 @@ impl<'a> PaymentFile<'a> {
                 }
                 Some(first) => {
                     let text = format!("has the id {id} of line {}, but another payment", first.line);
-                    let problem = InputError::at(row.line, text).with_hint("give each payment an id of its own");
+                    let hint = if scope == IdScope::Owner && first.payment.from != row.payment.from {
+                        "if each account has its own ids, pass --id-scope account"
+                    } else {
+                        "give each payment an id of its own"
+                    };
+                    let problem = InputError::at(row.line, text).with_hint(hint);
                     return Err(self.input.to_cli_error(problem));
                 }
             }
         }
-        if !exact_ids {
-            let assets = context.assets(namespace).await?;
-            earlier::find(&mut rows, batch.is_some(), &assets, &context.membership).await?;
+        let assets = context.assets(namespace).await?;
+        if *exact_ids {
+            for rows in rows.chunks_mut(CONCURRENT_READS) {
+                try_join_all(
+                    rows.iter_mut()
+                        .map(|row| adopt_used_form(&assets, &mut row.prepared, &row.written_id)),
+                )
+                .await?;
+            }
+        } else {
+            earlier::find(&mut rows, batch.is_some(), scope, &assets, &context.membership).await?;
         }
         self.warn_about(&rows, context).await;
         Ok((rows, self.findings))
@@ -196,11 +237,18 @@ impl<'a> PaymentFile<'a> {
         let payer_kinds = row.payment.from.as_deref().map_or(Kinds::Stated, Kinds::of);
         let payee_kinds = Kinds::of(&row.payment.to);
         let (namespace, id, action) = (namespace.clone(), row.id, DraftAction::Transfer(row.payment));
-        let draft = Draft { namespace, id, action };
+        let draft = Draft {
+            namespace,
+            id,
+            id_scope: self.columns.id_scope,
+            action,
+        };
         let prepared = draft.prepare(context, &[]).await.map_err(locate)?;
         Ok(PaymentRow {
             line,
             payment: prepared.payment().expect("a transfer has a payment").clone(),
+            written_id: draft.id.unwrap_or_else(|| prepared.id.id.clone()),
+            memo: row.memo.unwrap_or_default(),
             prepared,
             payer_kinds,
             payee_kinds,
@@ -295,6 +343,20 @@ impl ColumnArgs {
                 name(row, &id).map(Some)
             }
         }
+    }
+
+    fn memo(&self, row: &Row) -> Result<Option<Vec<u8>>, InputError> {
+        let column = self.memo_column.as_ref().map(|column| row.find(column));
+        let memo = match column.transpose()?.flatten() {
+            None => return Ok(None),
+            Some(column) if row.is_json_null(column) => Vec::new(),
+            Some(column) => row.key(column)?.0,
+        };
+        if memo.len() > MAX_MEMO_BYTES {
+            let text = format!("has a memo of {} bytes, but the limit is {MAX_MEMO_BYTES}", memo.len());
+            return Err(InputError::at(row.line, text).with_hint("shorten it"));
+        }
+        Ok(Some(memo))
     }
 
     fn payment(&self, row: &Row, trims: bool) -> Result<DraftPayment, InputError> {

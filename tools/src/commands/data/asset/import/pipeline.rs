@@ -10,14 +10,15 @@ use std::sync::Arc;
 use quipu_client::Assets;
 use quipu_client::protocol::TransactionStatus;
 use quipu_crypto::id::Height;
-use quipu_ledger::asset::{Account, Amount};
+use quipu_ledger::asset::{Account, Amount, Balance};
 use quipu_ledger::policy::{Detail, Name};
 use quipu_ledger::result::Outcome;
 use tokio::task::JoinSet;
 
 use super::earlier::Earlier;
+use super::forecast::Forecast;
 use super::payments::PaymentRow;
-use crate::commands::data::asset::context::AssetContext;
+use crate::commands::data::asset::context::{AssetContext, CONCURRENT_READS};
 use crate::commands::data::asset::explain::Refusal;
 use crate::commands::data::tx::wait::keep_highest;
 use crate::error::{CliError, ExitKind};
@@ -25,14 +26,13 @@ use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::records::quoted;
 use crate::rpc::locks::submit_past_locks;
+use crate::rpc::refusal::reason_text;
 use crate::rpc::signer::TransactionSigner;
 use crate::rpc::submit::FinalStatus;
 use crate::session::BULK_TIMEOUT;
 
 /// Maximum number of payments that await a response.
 const MAX_IN_FLIGHT: usize = 512;
-/// Maximum number of reads that await a response.
-const CONCURRENT_READS: usize = 128;
 
 /// The results so far.
 #[derive(Default)]
@@ -101,7 +101,7 @@ impl<'s> Importer<'s> {
                 match read.await.map_err(task_error)?? {
                     None => unpaid.push(*row),
                     Some(stored) if row.prepared.is_repeat_of(&stored.value) => increment(&mut self.summary.already),
-                    Some(stored) => self.explain(row, Detail::IdUsed, stored.height).await,
+                    Some(stored) => self.explain(row, Detail::IdUsed, stored.height, None).await,
                 }
             }
         }
@@ -123,6 +123,31 @@ impl<'s> Importer<'s> {
         self.summary.refused.insert(row.line, refusal);
     }
 
+    /// Returns the rows that would be paid if nothing else happened meanwhile, and counts the others as refused.
+    pub(super) async fn forecast<'r>(&mut self, rows: &[&'r PaymentRow]) -> Result<Vec<&'r PaymentRow>, CliError> {
+        let _spinner = Progress::spinner(self.output, "checking");
+        let (mut forecast, mut payable) = (Forecast::read(&self.assets, rows).await?, Vec::new());
+        let (membership, namespace) = (&self.context.membership, self.assets.namespace().clone());
+        let sender = membership.member(&self.context.sender);
+        let may_write = sender.is_some_and(|sender| membership.may_write(sender, &namespace));
+        for &row in rows {
+            if !may_write {
+                let text = format!("the sender may not write to namespace '{namespace}'");
+                let refusal = CliError::new(ExitKind::Rejected, "not_permitted", text);
+                self.summary
+                    .refused
+                    .insert(row.line, (row.prepared.id.id.clone(), refusal));
+            } else if !self.context.acts_for(&row.prepared.id.owner) {
+                self.explain(row, Detail::NotOwner, forecast.height, None).await;
+            } else if let Err((detail, balance)) = forecast.pay(row) {
+                self.explain(row, detail, forecast.height, balance).await;
+            } else {
+                payable.push(row);
+            }
+        }
+        Ok(payable)
+    }
+
     /// Sends the rows. A refusal does not stop the import, but an unknown outcome does.
     pub(super) async fn pay(&mut self, rows: &[&PaymentRow]) -> Result<(), CliError> {
         let session = self.context.session;
@@ -138,7 +163,7 @@ impl<'s> Importer<'s> {
                 && in_flight.len() < MAX_IN_FLIGHT
                 && let Some((index, row)) = waiting.next_if(|(_, row)| accounts.try_start(row))
             {
-                let transaction = signer.sign(row.prepared.operations()?, Vec::new())?;
+                let transaction = signer.sign(row.prepared.operations()?, row.memo.clone())?;
                 let (client, timeout) = (session.client.clone(), session.timeout.unwrap_or(BULK_TIMEOUT));
                 let signer = Arc::clone(&signer);
                 in_flight.spawn(async move {
@@ -206,10 +231,11 @@ impl<'s> Importer<'s> {
                     return Ok(RowOutcome::PaidEarlier);
                 }
                 if let Some(detail) = detail {
-                    self.explain(row, detail, status.version.height).await;
+                    self.explain(row, detail, status.version.height, None).await;
                     return Ok(RowOutcome::Refused);
                 }
-                CliError::new(ExitKind::Rejected, reason.code(), reason.code().replace('_', " "))
+                let text = reason_text(reason, None, &row.prepared.operations()?);
+                CliError::new(ExitKind::Rejected, reason.code(), text)
             }
             FinalStatus::Rejected(rejection) => rejection.into(),
             FinalStatus::Expired => CliError::new(ExitKind::Rejected, "expired", "it expired before it was executed"),
@@ -220,11 +246,12 @@ impl<'s> Importer<'s> {
         Ok(RowOutcome::Refused)
     }
 
-    async fn explain(&mut self, row: &PaymentRow, detail: Detail, height: Height) {
+    async fn explain(&mut self, row: &PaymentRow, detail: Detail, height: Height, forecast: Option<Balance>) {
         let refusal = Refusal {
             refused: &row.prepared,
             detail,
             height,
+            forecast,
             earlier: &[],
         };
         let refusal = refusal.explain(&mut self.context).await;

@@ -206,6 +206,10 @@ struct Fields {
     issuer: Option<Text>,
     deadline: Option<Text>,
     hold: Option<Text>,
+    original: Option<Text>,
+    id_scope: Option<Text>,
+    debits_only: Option<bool>,
+    withdraw: Option<bool>,
 }
 
 /// Why the fields of an object do not form an operation.
@@ -251,6 +255,10 @@ impl Fields {
             ("issuer", self.issuer.take()),
             ("deadline", self.deadline.take()),
             ("hold", self.hold.take()),
+            ("original", self.original.take()),
+            ("id_scope", self.id_scope.take()),
+            ("debits_only", self.debits_only.map(Text::from)),
+            ("withdraw", self.withdraw.map(Text::from)),
         ];
         let mut named = NamedFields { op: &op, fields };
         let is_bare = self.value.is_none() && self.absent.or(self.present).is_none() && self.version.is_none();

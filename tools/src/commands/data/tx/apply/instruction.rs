@@ -2,16 +2,35 @@
 
 use std::fmt;
 
+use quipu_ledger::asset::FreezeScope;
 use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::Name;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, Visitor};
 
 use crate::commands::data::asset::draft::{
     Draft, DraftAction, DraftDefinition, DraftPayment, HoldReference, read_deadline, read_decimals, read_name,
 };
+use crate::commands::data::asset::id_scope::IdScope;
+use crate::commands::data::asset::refund::DraftRefund;
 
 /// The values of `op` that are instructions.
-pub(super) const INSTRUCTIONS: [&str; 7] = ["define", "open", "issue", "transfer", "hold", "post", "void"];
+pub(super) const INSTRUCTIONS: [&str; 14] = [
+    "define",
+    "open",
+    "issue",
+    "transfer",
+    "hold",
+    "post",
+    "void",
+    "refund",
+    "freeze",
+    "unfreeze",
+    "force-transfer",
+    "close",
+    "set-issuer",
+    "accept-issuer",
+];
 
 /// The fields of one object that only instructions and hand-overs have. Reading a field removes it, so those that remain
 /// do not belong to the operation.
@@ -41,33 +60,72 @@ impl NamedFields<'_> {
 
     /// Reads the instruction. `op` must be one of [`INSTRUCTIONS`].
     pub(super) fn draft(&mut self, namespace: Namespace) -> Result<Draft, String> {
-        let action = match self.op {
+        let op = self.op;
+        let action = match op {
             "define" => DraftAction::Define(
-                read_name(&self.required("asset")?)?,
+                self.asset()?,
                 DraftDefinition {
                     issuer: self.optional("issuer"),
                     decimals: read_decimals(&self.required("decimals")?)?,
                     cap: self.optional("cap"),
                 },
             ),
-            "open" => DraftAction::Open(read_name(&self.required("asset")?)?, self.optional("account")),
+            "open" => DraftAction::Open(self.asset()?, self.optional("account")),
             "issue" => DraftAction::Issue(self.payment()?),
             "transfer" => DraftAction::Transfer(self.payment()?),
             "hold" => DraftAction::Hold(self.payment()?, read_deadline(&self.required("deadline")?)?),
             "post" => DraftAction::Post(self.hold()?, self.optional("amount")),
+            "refund" => DraftAction::Refund(DraftRefund {
+                original: read_name(&self.required("original")?)?,
+                asset: self.optional("asset").as_deref().map(read_name).transpose()?,
+                from: self.optional("from"),
+                to: self.optional("to"),
+                amount: self.optional("amount"),
+            }),
+            "freeze" if self.flag("debits_only") => self.freeze(Some(FreezeScope::Debits))?,
+            "freeze" => self.freeze(Some(FreezeScope::All))?,
+            "unfreeze" => self.freeze(None)?,
+            "force-transfer" => DraftAction::Order(self.payment()?),
+            "close" => DraftAction::Close(self.asset()?, self.optional("account")),
+            "set-issuer" if self.flag("withdraw") => DraftAction::Nominate(self.asset()?, None),
+            "set-issuer" => DraftAction::Nominate(self.asset()?, Some(self.required("account")?)),
+            "accept-issuer" => DraftAction::TakeOver(self.asset()?, self.optional("account")),
             _ => DraftAction::Void(self.hold()?),
         };
         let id = self.optional("id").as_deref().map(read_name).transpose()?;
-        Ok(Draft { namespace, id, action })
+        let id_scope = matches!(op, "transfer" | "hold").then(|| self.optional("id_scope"));
+        let id_scope = match id_scope.flatten().as_deref() {
+            None | Some("owner") => IdScope::Owner,
+            Some("account") => IdScope::Account,
+            Some(_) => return Err(r#"`id_scope` is "owner" or "account""#.to_owned()),
+        };
+        Ok(Draft {
+            namespace,
+            id,
+            id_scope,
+            action,
+        })
+    }
+
+    fn flag(&mut self, name: &str) -> bool {
+        self.optional(name).is_some_and(|text| text == "true")
+    }
+
+    fn asset(&mut self) -> Result<Name, String> {
+        read_name(&self.required("asset")?)
+    }
+
+    fn freeze(&mut self, scope: Option<FreezeScope>) -> Result<DraftAction, String> {
+        Ok(DraftAction::Freeze(self.asset()?, self.required("account")?, scope))
     }
 
     fn payment(&mut self) -> Result<DraftPayment, String> {
         Ok(DraftPayment {
-            asset: read_name(&self.required("asset")?)?,
-            from: if self.op == "issue" {
-                None
-            } else {
-                self.optional("from")
+            asset: self.asset()?,
+            from: match self.op {
+                "issue" => None,
+                "force-transfer" => Some(self.required("from")?),
+                _ => self.optional("from"),
             },
             to: self.required("to")?,
             amount: self.required("amount")?,
@@ -85,6 +143,12 @@ impl NamedFields<'_> {
 
 /// A string, or a whole number as its digits. Other numbers are refused, because the parser would make floats of them.
 pub(super) struct Text(String);
+
+impl From<bool> for Text {
+    fn from(flag: bool) -> Self {
+        Self(flag.to_string())
+    }
+}
 
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

@@ -1,0 +1,75 @@
+//! Ids for each account. The ledger gives each owner one set of ids, so the account's label becomes part of the id.
+//!
+//! A written id therefore has two forms, `ID` and `LABEL:ID`. Both are looked up before paying, so that a payment that
+//! is repeated with the other scope is not made twice.
+
+use clap::ValueEnum;
+use quipu_client::Assets;
+use quipu_ledger::asset::{Account, AssetAction, Instruction, InstructionId};
+use quipu_ledger::policy::Name;
+
+use super::prepared::Prepared;
+use crate::error::CliError;
+use crate::records::quoted;
+
+/// Within what the id of a payment is unique.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum IdScope {
+    /// All accounts of an owner share their ids.
+    #[default]
+    Owner,
+    /// Each account has its own ids. The ledger stores LABEL:ID, which must fit 64 bytes.
+    Account,
+}
+
+impl IdScope {
+    /// What this scope puts before the id of `instruction`.
+    pub(super) fn prefix(self, instruction: &Instruction) -> String {
+        let label = payer(instruction).and_then(|payer| payer.label.as_ref());
+        match (self, label) {
+            (Self::Account, Some(label)) => format!("{}:", label.as_str()),
+            _ => String::new(),
+        }
+    }
+
+    /// The id that the ledger stores.
+    pub(super) fn apply(self, written: &Name, instruction: &Instruction) -> Result<Name, CliError> {
+        let id = self.prefix(instruction) + written.as_str();
+        Name::new(id.as_str()).map_err(|_| {
+            let text = format!(
+                "with the account's label, the id {} has {} bytes",
+                quoted(&id),
+                id.len()
+            );
+            CliError::usage(text).hint("shorten the id, so that LABEL:ID has at most 64 bytes")
+        })
+    }
+}
+
+/// The payer of a transfer or a hold. The ids of other instructions have no scope.
+pub(super) const fn payer(instruction: &Instruction) -> Option<&Account> {
+    match &instruction.action {
+        AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } => Some(&payment.from),
+        _ => None,
+    }
+}
+
+/// Gives `prepared` the other form of the id `written`, if its payer's account has used only that one.
+pub(super) async fn adopt_used_form(assets: &Assets, prepared: &mut Prepared, written: &Name) -> Result<(), CliError> {
+    let forms = [IdScope::Owner, IdScope::Account].map(|scope| scope.apply(written, &prepared.instruction));
+    let Some(id) = forms.into_iter().flatten().find(|id| *id != prepared.id.id) else {
+        return Ok(());
+    };
+    let other = InstructionId {
+        id,
+        ..prepared.id.clone()
+    };
+    let is_used = async |id: &InstructionId| {
+        let stored = assets.instruction(id).await;
+        stored.map(|stored| stored.is_some_and(|stored| payer(&stored.value) == payer(&prepared.instruction)))
+    };
+    if is_used(&other).await? && !is_used(&prepared.id).await? {
+        prepared.id = other;
+    }
+    Ok(())
+}

@@ -1,0 +1,61 @@
+//! The accounts of a dry run: read at one height, and then changed by the ledger's own rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+use quipu_client::{Assets, ReadError, ReadOptions};
+use quipu_crypto::id::Height;
+use quipu_ledger::asset::{Account, AccountStatus, Balance};
+use quipu_ledger::policy::{Detail, Name};
+
+use super::payments::PaymentRow;
+use crate::commands::data::asset::context::CONCURRENT_READS;
+
+/// An account and its asset.
+type Key<'r> = (&'r Account, &'r Name);
+
+pub(super) struct Forecast<'r> {
+    pub(super) height: Height,
+    balances: BTreeMap<Key<'r>, Balance>,
+    statuses: BTreeMap<Key<'r>, AccountStatus>,
+}
+
+impl<'r> Forecast<'r> {
+    pub(super) async fn read(assets: &Assets, rows: &[&'r PaymentRow]) -> Result<Self, ReadError> {
+        let mut first = ReadOptions::default();
+        first.limit = 1;
+        let height = assets.definitions(&first).await?.height;
+        let (mut balances, mut statuses, at) = (BTreeMap::new(), BTreeMap::new(), Some(height));
+        let keys = BTreeSet::from_iter(rows.iter().copied().flat_map(keys_of));
+        for keys in Vec::from_iter(keys).chunks(CONCURRENT_READS) {
+            let reads = keys.iter().map(|&(account, asset)| async move {
+                tokio::try_join!(assets.balance(account, asset, at), assets.status(account, asset, at))
+            });
+            for (key, (balance, status)) in keys.iter().zip(try_join_all(reads).await?) {
+                balances.extend(balance.map(|found| (*key, found.value)));
+                statuses.extend(status.map(|status| (*key, status)));
+            }
+        }
+        Ok(Self {
+            height,
+            balances,
+            statuses,
+        })
+    }
+
+    /// Makes the payment, or returns why the ledger would refuse it, with the payer's balance.
+    pub(super) fn pay(&mut self, row: &'r PaymentRow) -> Result<(), (Detail, Option<Balance>)> {
+        let keys = keys_of(row);
+        let before @ [payer, _] = keys.map(|key| self.balances.get(&key).copied());
+        let after = row
+            .payment
+            .forecast(before, keys.map(|key| self.statuses.get(&key).copied()));
+        self.balances
+            .extend(keys.into_iter().zip(after.map_err(|detail| (detail, payer))?));
+        Ok(())
+    }
+}
+
+fn keys_of(row: &PaymentRow) -> [Key<'_>; 2] {
+    [&row.payment.from, &row.payment.to].map(|account| (account, &row.prepared.instruction.asset))
+}

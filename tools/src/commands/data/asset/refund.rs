@@ -1,0 +1,184 @@
+//! Finds the payment that a refund means, and how much of it is left.
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quipu_ledger::asset::{Amount, AssetAction, Instruction, InstructionId, Payment};
+use quipu_ledger::policy::{Detail, Name, Owner};
+
+use super::context::{AssetContext, CONCURRENT_READS};
+use super::draft::{Draft, read_amount};
+use super::owners::owners_in;
+use super::prepared::Prepared;
+use crate::error::CliError;
+use crate::rpc::origin::short_list;
+
+/// A refund as the user writes it. `from` and `to` are the accounts of the refund, not those of the payment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DraftRefund {
+    pub(crate) original: Name,
+    pub(crate) asset: Option<Name>,
+    pub(crate) from: Option<String>,
+    pub(crate) to: Option<String>,
+    /// `None` stands for all that has not been refunded.
+    pub(crate) amount: Option<String>,
+}
+
+/// A payment that can be refunded.
+struct Refundable {
+    id: InstructionId,
+    asset: Name,
+    payment: Payment,
+}
+
+impl DraftRefund {
+    /// The asset and the action. `earlier` are the instructions before `draft` in its transaction and namespace.
+    pub(super) async fn resolve(
+        &self,
+        draft: &Draft,
+        context: &mut AssetContext<'_>,
+        earlier: &[&Prepared],
+    ) -> Result<(Name, AssetAction), CliError> {
+        if context.is_offline() {
+            return self.resolve_offline(draft, context).await;
+        }
+        let mut attempts = draft.earlier_attempts(context).await?.into_iter();
+        let attempt = attempts.find_map(|(_, made)| match made.action {
+            AssetAction::Refund { original, payment } if original.id == self.original => {
+                Some((original.owner, payment.amount))
+            }
+            _ => None,
+        });
+        let (known_owner, known_amount) = attempt.unzip();
+        let Refundable {
+            id: original,
+            asset,
+            payment: paid,
+        } = self.find(draft, context, earlier, known_owner).await?;
+        let amount = if let Some(text) = &self.amount {
+            read_amount(
+                text,
+                &asset,
+                context.definition(&draft.namespace, &asset).await?.decimals,
+            )?
+        } else {
+            let refunded = context.assets(&draft.namespace).await?.refunded(&original).await?;
+            // The first attempt has left nothing, so a repetition takes its amount.
+            rest(&original, paid.amount, refunded, earlier)
+                .or(known_amount)
+                .ok_or_else(|| {
+                    let text = format!("the payment {} has already been refunded in full", original.id);
+                    CliError::refused(Detail::ExceedsPayment, text).hint("`quipu asset statement` shows the refunds")
+                })?
+        };
+        let (from, to) = (paid.to, paid.from);
+        let payment = Payment { from, to, amount };
+        Ok((asset, AssetAction::Refund { original, payment }))
+    }
+
+    /// Takes the payment for a transfer, whose id belongs to its payer.
+    async fn resolve_offline(
+        &self,
+        draft: &Draft,
+        context: &mut AssetContext<'_>,
+    ) -> Result<(Name, AssetAction), CliError> {
+        let (Some(asset), Some(to), Some(amount)) = (&self.asset, &self.to, &self.amount) else {
+            return Err(CliError::usage("--offline cannot read the payment").hint("give the amount, --to and --asset"));
+        };
+        let payment = Payment {
+            from: context.account(self.from.as_deref())?,
+            to: context.account(Some(to))?,
+            amount: read_amount(
+                amount,
+                asset,
+                context.definition(&draft.namespace, asset).await?.decimals,
+            )?,
+        };
+        let (owner, id) = (payment.to.owner.clone(), self.original.clone());
+        let original = InstructionId { owner, id };
+        Ok((asset.clone(), AssetAction::Refund { original, payment }))
+    }
+
+    /// Looks for the id among those of every owner who may have used it, and prefers a payment to the signer.
+    async fn find(
+        &self,
+        draft: &Draft,
+        context: &mut AssetContext<'_>,
+        earlier: &[&Prepared],
+        known_owner: Option<Owner>,
+    ) -> Result<Refundable, CliError> {
+        let (assets, name) = (context.assets(&draft.namespace).await?, &self.original);
+        let account = |text: Option<&str>| text.map(|text| context.account(Some(text))).transpose();
+        let (payer, payee) = (account(self.to.as_deref())?, account(self.from.as_deref())?);
+        let owners: BTreeSet<Owner> = match (&payer, known_owner) {
+            // The id of a post belongs to its payee.
+            (Some(payer), _) => context.represented().into_iter().chain([payer.owner.clone()]).collect(),
+            (None, Some(owner)) => [owner].into(),
+            (None, None) => owners_in(&context.membership).collect(),
+        };
+        let read = async |owner| {
+            let id = InstructionId {
+                owner,
+                id: name.clone(),
+            };
+            let stored = assets.instruction(&id).await?.map(|stored| stored.value);
+            let pending = || Some(earlier.iter().find(|it| it.id == id)?.instruction.clone());
+            Ok::<_, CliError>(stored.or_else(pending).and_then(|made| refundable(id, made)))
+        };
+        let found: Vec<_> = stream::iter(owners)
+            .map(&read)
+            .buffered(CONCURRENT_READS)
+            .try_collect()
+            .await?;
+        let mut found = Vec::from_iter(found.into_iter().flatten());
+        found.retain(|it| self.asset.as_ref().is_none_or(|asset| *asset == it.asset));
+        found.retain(|it| payer.as_ref().is_none_or(|payer| *payer == it.payment.from));
+        found.retain(|it| payee.as_ref().is_none_or(|payee| *payee == it.payment.to));
+        let pays_signer = |it: &Refundable| context.acts_for(&it.payment.to.owner);
+        if found.iter().any(pays_signer) {
+            found.retain(pays_signer);
+        }
+        if found.len() > 1 {
+            let payers = short_list(&found, ", ", |it| context.show(&it.payment.from));
+            return Err(
+                CliError::usage(format!("several payers have made a payment {name}: {payers}"))
+                    .hint("name the account to pay back with --to"),
+            );
+        }
+        found.pop().ok_or_else(|| {
+            CliError::refused(
+                Detail::UnknownPayment,
+                format!("there is no such transfer or post {name}"),
+            )
+            .hint(
+                "use the id that `quipu asset statement` shows, which for a hold is that of its post; if the payer has \
+                 left the network, name its account with --to",
+            )
+        })
+    }
+}
+
+fn refundable(id: InstructionId, Instruction { asset, action }: Instruction) -> Option<Refundable> {
+    match action {
+        AssetAction::Transfer(payment) | AssetAction::Post { payment, .. } => Some(Refundable { id, asset, payment }),
+        _ => None,
+    }
+}
+
+/// What is left of the payment `id`, after the refunds in the ledger and those among `earlier`.
+pub(super) fn rest(
+    id: &InstructionId,
+    paid: Amount,
+    refunded: Option<Amount>,
+    earlier: &[&Prepared],
+) -> Option<Amount> {
+    let pending = earlier.iter().filter_map(|it| match &it.instruction.action {
+        AssetAction::Refund { original, payment } if original == id => Some(payment.amount),
+        _ => None,
+    });
+    let rest = pending
+        .chain(refunded)
+        .map(Amount::units)
+        .fold(paid.units(), i128::saturating_sub);
+    Amount::new(rest.try_into().ok()?).ok()
+}
