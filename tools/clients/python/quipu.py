@@ -216,6 +216,12 @@ def _checked_height(height: int | str | None, what: str) -> int | str | None:
     raise _wrong_type(what, 'a height, such as 7 or result["height"]', height)
 
 
+def _checked_flag(flag: bool, what: str) -> bool:
+    if not isinstance(flag, bool):
+        raise _wrong_type(what, "bool", flag)
+    return flag
+
+
 def _checked_path(path: Any, what: str) -> Any:
     if not isinstance(path, str | bytes | os.PathLike | int):
         raise _wrong_type(what, "the path of a file", path)
@@ -825,9 +831,11 @@ class Client:
         path = f"/v1/state/{in_url(checked_namespace(namespace))}"
         return self.pages(path, prefix=as_bytes(prefix, "a prefix"), at=_checked_height(at, "at"), **order)
 
-    def history(self, key, namespace="default"):
-        """Each value that the key has had, the oldest first."""
-        return self.history_pages(f"/v1/history/{in_url(checked_namespace(namespace))}/{in_url(key)}")
+    def history(self, key, namespace="default", *, reverse=False):
+        """Each value that the key has had, the oldest first unless `reverse` is set."""
+        # Older nodes refuse this parameter, so it is sent only if it is set.
+        order = {"reverse": "true"} if _checked_flag(reverse, "reverse") else {}
+        return self.history_pages(f"/v1/history/{in_url(checked_namespace(namespace))}/{in_url(key)}", **order)
 
     def watch(self, since=None, namespace=None, member=None, *, asset=None, account=None):
         """Yields what happens, without end: `("transaction", {...})` for those of the namespace or member, and after
@@ -1002,8 +1010,8 @@ class Client:
             if page["height"] != height:
                 raise BadResponse(f"a scan at height {height} got a page of height {page['height']}")
 
-    def history_pages(self, path: str) -> Iterator[dict[str, Any]]:
-        page = self.ask(path)
+    def history_pages(self, path: str, **query: object) -> Iterator[dict[str, Any]]:
+        page = self.ask(path, **query)
         height = int(page["height"])
         while True:
             # Older nodes add the versions that were written since the first page.
@@ -1011,7 +1019,7 @@ class Client:
             yield from entries
             if page["next"] is None or len(entries) < len(page["entries"]):
                 return
-            page = self.ask(path, after=position(page["next"]))
+            page = self.ask(path, after=position(page["next"]), **query)
             if int(page["height"]) < height:
                 raise BadResponse(f"a history at height {height} got a page of height {page['height']}")
 

@@ -155,6 +155,7 @@ class Live(unittest.TestCase):
     def test_a_repeated_payment_pays_once_and_only_an_equal_one_succeeds(self) -> None:
         mint, alice, bob = self.bank("py-retry")
         self.assertTrue(alice.open()["repeated"])
+        self.assertIn("quipu network upgrade", str(self.refused("malformed", bob.close)))
         # The program does not learn the outcome of its first attempt.
         alice.client.submit(alice.operations.transfer("10", payee="bob", id="py-1"), wait="none")
         first, again = (alice.transfer(10, payee="bob", id="py-1") for _ in range(2))

@@ -110,6 +110,17 @@ fn every_client_and_example_works_with_policies_and_assets() {
             rust_client::repeat_payments(&project.path(""), "rust").await;
         });
     });
+
+    // This raises the level, and the tests above need level 1.
+    project.run("quipu --network net namespace add bank --policy assets --controls --writers everyone");
+    std::thread::scope(|scope| {
+        if python {
+            scope.spawn(|| test(PYTHON, "python3 -B -m unittest -v test_banking"));
+        }
+        if node_js {
+            test(packages::TYPESCRIPT, "node --test test/banking.test.js");
+        }
+    });
 }
 
 /// The commands in the examples' headers, each once, without the one that starts the network.

@@ -17,6 +17,11 @@ export function parseAmount(amount: Amount, decimals: number): bigint {
   return units;
 }
 
+/** Like `parseAmount` for a sum that a node reports, which may be zero. */
+export function parseTotal(total: string, decimals: number): bigint {
+  return /^[0.]+$/.test(total) ? 0n : parseAmount(total, decimals);
+}
+
 /** Writes a number of the smallest unit with all decimal places, such as `-0.05`. */
 export function formatAmount(units: bigint, decimals: number): string {
   const digits = String(units < 0n ? -units : units).padStart(decimals + 1, "0");

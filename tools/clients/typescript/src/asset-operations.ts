@@ -2,21 +2,23 @@
 
 import { blake3 } from "@noble/hashes/blake3.js";
 
-import { type Amount, parseAmount } from "./amounts.js";
+import { type Amount, MAX_UNITS, parseAmount, parseTotal } from "./amounts.js";
+import { AssetReader, type AssetState } from "./asset-state.js";
 import type { Client } from "./client.js";
 import { decode, fromHex, toHex } from "./encoding.js";
-import { guards } from "./instructions.js";
+import { type Guarded, guards, issuerOf } from "./instructions.js";
 import type { Operation } from "./ledger.js";
 import { put } from "./operations.js";
-import { type Directory, accountText, checkedName, ownerText, segment } from "./owners.js";
-import { type Account, type Action, Definition, Instruction, InstructionId, type Owner } from "./records.js";
+import { type Directory, accountText, checkedName, isSameAccount, ownerText } from "./owners.js";
+import { checkedFlag, toMilliseconds } from "./parameters.js";
+import { type Account, type Action, Instruction, InstructionId, type Owner, type Payment } from "./records.js";
 import { readInstruction } from "./submit.js";
 
 /** An instruction cannot be built, and nothing was sent. */
 export class UnknownRecord extends Error {
   override name = "UnknownRecord";
   constructor(
-    readonly detail: "unknown_asset" | "unknown_hold",
+    readonly detail: "unknown_asset" | "unknown_hold" | "unknown_payment",
     readonly detailMessage: string,
   ) {
     super(detailMessage);
@@ -49,6 +51,21 @@ export interface SettleOptions {
   id?: string;
 }
 
+export interface FreezeOptions {
+  /** Lets the account still receive payments. */
+  debitsOnly?: boolean;
+  id?: string;
+}
+
+export interface RefundOptions {
+  /** The owner of the payment's id, as in a statement: the payer's for a transfer, and the payee's for a post. */
+  owner: string;
+  /** By default, all that has not been refunded yet. */
+  amount?: Amount;
+  /** The id of the refund. */
+  id: string;
+}
+
 /**
  * Each method returns an instruction with its guards, for `submitInstructions` or `combine`, and sends nothing. The
  * arguments are those of the same method of `Asset`.
@@ -58,13 +75,13 @@ export class AssetOperations {
   readonly #directory: Directory;
   readonly #namespace: string;
   readonly #name: string;
-  /** The definition in the chain, which never changes. */
-  #stored: Definition | undefined;
-  /** The last one given to `define`, for instructions in the same transaction. */
-  #proposed: Definition | undefined;
+  readonly #reader: AssetReader;
+  /** The last asset given to `define`, for instructions in the same transaction. */
+  #proposed: AssetState | undefined;
 
   constructor(client: Client, directory: Directory, namespace: string, name: string) {
     [this.#client, this.#directory, this.#namespace, this.#name] = [client, directory, namespace, name];
+    this.#reader = new AssetReader(client, namespace, name);
   }
 
   async define({ decimals, issuer, cap, id }: DefineOptions): Promise<Operation[]> {
@@ -74,58 +91,145 @@ export class AssetOperations {
     const units = cap === undefined ? null : parseAmount(cap, decimals);
     const definition = { issuer: await this.#account(issuer), decimals, cap: units };
     // This names a namespace without the policy, which the guard would refuse without a detail.
-    await this.#readDefinition();
-    this.#proposed = definition;
-    return this.#instruct(definition.issuer.owner, id, ["define", definition], definition);
+    await this.#reader.cached();
+    this.#proposed = { definition, laterIssuer: null, issued: "0" };
+    return this.#instruct(definition.issuer.owner, id, ["define", definition], this.#proposed);
   }
 
   async open(account?: string, { id }: { id?: string } = {}): Promise<Operation[]> {
     const opened = await this.#account(account);
-    return this.#instruct(opened.owner, id, ["open", opened], await this.#definition());
+    return this.#instruct(opened.owner, id, ["open", opened], await this.#asset("cached"));
   }
 
   async issue(amount: Amount, { payee, id }: Omit<PaymentOptions, "payer">): Promise<Operation[]> {
-    const { issuer } = await this.#definition();
-    const { payment, definition } = await this.#payment(amount, issuer, payee);
-    return this.#instruct(issuer.owner, checkedName(id, "an id"), ["transfer", payment], definition);
+    const asset = await this.#asset("current");
+    const payment = await this.#payment(amount, issuerOf(asset), payee, asset);
+    for (const { action } of await this.#earlierUses(checkedName(id, "an id"), asset)) {
+      if (action[0] === "transfer") payment.payer = action[1].payer;
+    }
+    // The guard names the payer even if that is a former issuer, so a node cannot invent one and have it debited.
+    const guarded = { ...asset, laterIssuer: asset.laterIssuer && payment.payer };
+    return this.#instruct(payment.payer.owner, id, ["transfer", payment], guarded);
   }
 
   async transfer(amount: Amount, { payer, payee, id }: PaymentOptions): Promise<Operation[]> {
-    const { payment, definition } = await this.#payment(amount, await this.#account(payer), payee);
-    return this.#instruct(payment.payer.owner, checkedName(id, "an id"), ["transfer", payment], definition);
+    let asset = await this.#asset("cached");
+    const account = await this.#account(payer);
+    // `submitInstructions` does not renew the guard of an issue.
+    if (asset.laterIssuer && isSameAccount(asset.laterIssuer, account)) asset = await this.#asset("current");
+    const payment = await this.#payment(amount, account, payee, asset);
+    return this.#instruct(payment.payer.owner, checkedName(id, "an id"), ["transfer", payment], asset);
   }
 
   async hold(amount: Amount, { payer, payee, id, deadline }: HoldOptions): Promise<Operation[]> {
-    const time = deadline?.valueOf();
-    if (!Number.isSafeInteger(time) || time < 0) {
-      throw new RangeError("a deadline must be a Date, or whole milliseconds since 1970");
-    }
-    const { payment, definition } = await this.#payment(amount, await this.#account(payer), payee);
+    const [time, asset] = [toMilliseconds(deadline, "a deadline"), await this.#asset("cached")];
+    const payment = await this.#payment(amount, await this.#account(payer), payee, asset);
     const action: Action = ["hold", { payment, deadline: BigInt(time) }];
-    return this.#instruct(payment.payer.owner, checkedName(id, "an id"), action, definition);
+    return this.#instruct(payment.payer.owner, checkedName(id, "an id"), action, asset);
   }
 
   async post(hold: string, { payer, amount, id }: SettleOptions & { amount?: Amount }): Promise<Operation[]> {
-    const [definition, payment] = [await this.#definition(), await this.#held(hold, payer)];
-    if (amount !== undefined) payment.amount = parseAmount(amount, definition.decimals);
-    return this.#instruct(payment.payee.owner, id, ["post", { hold, payment }], definition);
+    const [asset, payment] = [await this.#asset("cached"), await this.#held(hold, payer)];
+    if (amount !== undefined) payment.amount = parseAmount(amount, asset.definition.decimals);
+    return this.#instruct(payment.payee.owner, id, ["post", { hold, payment }], asset);
   }
 
   async void(hold: string, { payer, id }: SettleOptions): Promise<Operation[]> {
-    const [definition, held] = [await this.#definition(), await this.#held(hold, payer)];
-    // Before the deadline, only the payee's owner may void a hold. Afterwards any writer may, under its own ids.
+    const [asset, held] = [await this.#asset("current"), await this.#held(hold, payer)];
+    // Before the deadline, only the payee's owner may void a hold, or the issuer if the payer is frozen. Afterwards any
+    // writer may, under its own ids. The payer's status is not read, so that a repetition has the same owner.
     const { member, organisation } = await this.#directory.signer();
-    const owner = ownerText(held.payee.owner) === ownerText(organisation) ? organisation : member;
-    return this.#instruct(owner, id, ["void", { hold, ...held }], definition);
+    const entitled = [held.payee.owner, ...(asset.controls ? [issuerOf(asset).owner] : [])];
+    const owner = entitled.find((owner) => [member, organisation].map(ownerText).includes(ownerText(owner)));
+    return this.#instructOnce(owner ?? member, id, ["void", { hold, ...held }], asset);
   }
 
-  #instruct(owner: Owner, given: string | undefined, action: Action, definition: Definition): Operation[] {
+  async refund(payment: string, { owner, amount, id }: RefundOptions): Promise<Operation[]> {
+    checkedName(id, "an id");
+    const original = { owner: await this.#directory.owner(owner), id: checkedName(payment, "a payment's id") };
+    const [asset, { paid, refunded }] = [await this.#asset("cached"), await this.#paid(original)];
+    const { decimals } = asset.definition;
+    let units = amount === undefined ? paid.amount - parseTotal(refunded, decimals) : parseAmount(amount, decimals);
+    if (units <= 0n) {
+      // Either this call is a repetition, or the ledger refuses it with `exceeds_payment`.
+      const earlier = await this.#stored({ owner: paid.payee.owner, id });
+      units = earlier?.action[0] === "refund" ? earlier.action[1].payment.amount : paid.amount;
+    }
+    const action: Action = ["refund", { original, payment: { payer: paid.payee, payee: paid.payer, amount: units } }];
+    return this.#instruct(paid.payee.owner, id, action, asset);
+  }
+
+  async close(account?: string, { id }: { id?: string } = {}): Promise<Operation[]> {
+    const closed = await this.#account(account);
+    return this.#instruct(closed.owner, id, ["close", closed], await this.#asset("cached"));
+  }
+
+  async freeze(account: string, { debitsOnly, id }: FreezeOptions = {}): Promise<Operation[]> {
+    const status = checkedFlag(debitsOnly, "debitsOnly") ? "debits_frozen" : "frozen";
+    return this.#asIssuer(id, ["freeze", { account: await this.#directory.account(account), status }]);
+  }
+
+  async unfreeze(account: string, { id }: { id?: string } = {}): Promise<Operation[]> {
+    return this.#asIssuer(id, ["freeze", { account: await this.#directory.account(account), status: null }]);
+  }
+
+  async forceTransfer(amount: Amount, { payer, payee, id }: Required<PaymentOptions>): Promise<Operation[]> {
+    const asset = await this.#asset("current");
+    const payment = await this.#payment(amount, await this.#directory.account(payer), payee, asset);
+    return this.#instructOnce(issuerOf(asset).owner, checkedName(id, "an id"), ["order", payment], asset);
+  }
+
+  async setIssuer(account: string | null, { id }: { id?: string } = {}): Promise<Operation[]> {
+    return this.#asIssuer(id, ["nominate", account === null ? null : await this.#directory.account(account)]);
+  }
+
+  async acceptIssuer(account?: string, { id }: { id?: string } = {}): Promise<Operation[]> {
+    const [to, asset] = [await this.#account(account), await this.#asset("current")];
+    const earlier = id === undefined ? null : await this.#stored({ owner: to.owner, id: checkedName(id, "an id") });
+    const { decimals, cap } = asset.definition;
+    const now = { from: issuerOf(asset), issued: parseTotal(asset.issued, decimals) || null, limit: cap ?? MAX_UNITS };
+    // A repetition must state the same issuer and amount as the first call.
+    const action: Action = ["takeover", { ...(earlier?.action[0] === "takeover" ? earlier.action[1] : now), to }];
+    return this.#instruct(to.owner, id, action, { ...asset, laterIssuer: null });
+  }
+
+  #instruct(owner: Owner, id: string | undefined, action: Action, asset: Guarded): Operation[] {
+    const key = InstructionId.write({ owner, id: this.#id(id, action) });
     const value = Instruction.write({ asset: this.#name, action });
-    // The actions without a required id can succeed only once, so their content identifies them.
-    const id =
-      given === undefined ? `${action[0]}-${toHex(blake3(value, { dkLen: 16 }))}` : checkedName(given, "an id");
-    const key = InstructionId.write({ owner, id });
-    return [put(key, value, this.#namespace), ...guards(this.#namespace, this.#name, definition)];
+    return [put(key, value, this.#namespace), ...guards(this.#namespace, this.#name, asset)];
+  }
+
+  /** For an `owner` that depends on the issuer. A repetition keeps the owner of the first call. */
+  async #instructOnce(owner: Owner, given: string | undefined, action: Action, asset: Guarded): Promise<Operation[]> {
+    const id = this.#id(given, action);
+    const earlier = (await this.#earlierUses(id, asset)).find((use) => use.action[0] === action[0]);
+    return this.#instruct(earlier?.owner ?? owner, id, action, asset);
+  }
+
+  async #asIssuer(id: string | undefined, action: Action): Promise<Operation[]> {
+    const asset = await this.#asset("current");
+    return this.#instructOnce(issuerOf(asset).owner, id, action, asset);
+  }
+
+  /**
+   * By default, an action that can succeed only once is identified by its content. The others get a random id, or
+   * freezing an account for the second time would pass for a repetition.
+   */
+  #id(given: string | undefined, action: Action): string {
+    if (given !== undefined) return checkedName(given, "an id");
+    const suffix = ["freeze", "nominate", "takeover"].includes(action[0])
+      ? crypto.getRandomValues(new Uint8Array(16))
+      : blake3(Instruction.write({ asset: this.#name, action }), { dkLen: 16 });
+    return `${action[0]}-${toHex(suffix)}`;
+  }
+
+  /**
+   * The instructions of the signer and its organisation with this id, if the asset has been taken over. The id may be
+   * unused for the new issuer, so the ledger alone would let a repetition pay twice.
+   */
+  async #earlierUses(id: string, { laterIssuer }: Guarded) {
+    const owners = laterIssuer && this.#client.publicKey ? Object.values(await this.#directory.signer()) : [];
+    return (await Promise.all(owners.map((owner) => this.#stored({ owner, id })))).flatMap((use) => use ?? []);
   }
 
   async #account(text: string | undefined): Promise<Account> {
@@ -133,41 +237,41 @@ export class AssetOperations {
     return { owner: (await this.#directory.signer()).member, label: null };
   }
 
-  async #payment(written: Amount, payer: Account, payee: string) {
-    const definition = await this.#definition();
-    const amount = parseAmount(written, definition.decimals);
-    return { payment: { payer, payee: await this.#directory.account(payee), amount }, definition };
+  async #payment(written: Amount, payer: Account, payee: string, { definition }: Guarded): Promise<Payment> {
+    return { payer, amount: parseAmount(written, definition.decimals), payee: await this.#directory.account(payee) };
   }
 
-  async #readDefinition(): Promise<void> {
-    if (this.#stored) return;
-    const path = `/v1/assets/${segment(this.#namespace)}/${segment(this.#name)}`;
-    const found = await this.#client.find<{ definition: string }>(path);
-    // Only these bytes are guarded, so the decimal places must come from them.
-    if (found) this.#stored = decode(Definition, fromHex(found.definition));
-  }
-
-  async #definition(): Promise<Definition> {
-    await this.#readDefinition();
-    const definition = this.#stored ?? this.#proposed;
-    if (definition) return definition;
+  async #asset(age: "cached" | "current"): Promise<AssetState> {
+    const asset = (await this.#reader[age]()) ?? this.#proposed;
+    if (asset) return asset;
     const message = `no asset ${JSON.stringify(this.#name)} is defined in the namespace ${this.#namespace}`;
     throw new UnknownRecord("unknown_asset", message);
   }
 
+  /** The applied instruction with this id, if it is in this asset. */
+  async #stored(id: InstructionId) {
+    const record = await readInstruction(this.#client, this.#namespace, id);
+    if (record === null) return null;
+    const { asset, action } = decode(Instruction, fromHex(record.value));
+    return asset === this.#name ? { owner: id.owner, action, refunded: record.refunded } : null;
+  }
+
   /** The payment of a hold. The instruction outlives the open hold, so a post or a void can be repeated. */
-  async #held(hold: string, payer: string) {
+  async #held(hold: string, payer: string): Promise<Payment> {
     const account = await this.#directory.account(payer);
-    const stored = await readInstruction(this.#client, this.#namespace, {
-      owner: account.owner,
-      id: checkedName(hold, "a hold's id"),
-    });
-    const instruction = stored && decode(Instruction, fromHex(stored.value));
-    if (instruction?.asset === this.#name && instruction.action[0] === "hold") {
-      const { payment } = instruction.action[1];
-      if (accountText(payment.payer) === accountText(account)) return payment;
-    }
+    const { action } = (await this.#stored({ owner: account.owner, id: checkedName(hold, "a hold's id") })) ?? {};
+    if (action?.[0] === "hold" && isSameAccount(action[1].payment.payer, account)) return action[1].payment;
     const [who, id, asset] = [accountText(account), hold, this.#name].map((name) => JSON.stringify(name));
     throw new UnknownRecord("unknown_hold", `${who} has no hold ${id} in ${asset}`);
+  }
+
+  /** The payment of a transfer or a post, and the sum of its refunds. */
+  async #paid(original: InstructionId): Promise<{ paid: Payment; refunded: string }> {
+    const { action, refunded } = (await this.#stored(original)) ?? {};
+    const paid = action?.[0] === "transfer" ? action[1] : action?.[0] === "post" ? action[1].payment : null;
+    if (paid) return { paid, refunded: refunded ?? "0" };
+    const [who, id, asset] = [ownerText(original.owner), original.id, this.#name].map((name) => JSON.stringify(name));
+    const advice = "use the owner and the id that the statement shows";
+    throw new UnknownRecord("unknown_payment", `${who} has no transfer or post ${id} in ${asset}; ${advice}`);
   }
 }

@@ -1,5 +1,5 @@
 /**
- * Assets: accounts that only their owners can debit, in a namespace with the policy `assets`.
+ * Assets: accounts and payments in a namespace with the policy `assets`.
  *
  * An account is `OWNER` or `OWNER/LABEL`, and an owner is `NAME`, `member:NAME` or `organisation:NAME`. Amounts are
  * given in whole units of the asset, as strings or bigints, and are returned as decimal strings.
@@ -9,18 +9,29 @@ import { type Amount, formatAmount } from "./amounts.js";
 import {
   AssetOperations,
   type DefineOptions,
+  type FreezeOptions,
   type HoldOptions,
   type PaymentOptions,
+  type RefundOptions,
   type SettleOptions,
 } from "./asset-operations.js";
-import type { Client } from "./client.js";
+import { type Client, Failed } from "./client.js";
 import { decode, expect, same } from "./encoding.js";
-import { ASSETS_POLICY, SYSTEM_NAMESPACE, assetKey, decodePuts, isPayment, paymentOf } from "./instructions.js";
+import {
+  ASSETS_POLICY,
+  SYSTEM_NAMESPACE,
+  assetKey,
+  decodePuts,
+  isPayment,
+  issuerKey,
+  paymentOf,
+} from "./instructions.js";
 import type { MembershipBlock, Operation } from "./ledger.js";
 import { checkedNamespace, put, toBytes } from "./operations.js";
 import { Directory, accountText, checkedName, explicitText, segment } from "./owners.js";
+import { reverseQuery, toMilliseconds } from "./parameters.js";
 import { type ProofOptions, verifyProof } from "./proof.js";
-import { Balance, Definition, RecordKey } from "./records.js";
+import { Account, Balance, Definition, RecordKey } from "./records.js";
 import type {
   AccountRecord,
   Applied,
@@ -35,9 +46,22 @@ import type {
 import { type SubmitOptions, readInstruction, submitInstructions } from "./submit.js";
 
 const LAST_POSITION = 2 ** 32 - 1;
+const TAKEOVER_ATTEMPTS = 5;
 
 /** Reads the state after the block at this height, instead of the latest. */
 type At = { at?: string };
+
+/** Times are dates, or milliseconds since 1970. */
+export interface StatementOptions extends At {
+  /** Lists only the blocks after this height. */
+  after?: string;
+  /** Inclusive. */
+  since?: Date | number;
+  /** Exclusive. */
+  until?: Date | number;
+  /** Lists the newest posting first. */
+  reverse?: boolean;
+}
 
 /** An account after the block at `height`. `available` and `held` are null if it was not open. */
 export interface ProvenBalance {
@@ -45,11 +69,12 @@ export interface ProvenBalance {
   account: string;
   available: string | null;
   held: string | null;
+  /** The issuer at that height. */
   issuer: string;
   height: bigint;
   /** As in `ProvenValue`. */
   time: bigint | null;
-  /** Of the policy, the definition and the account, for `quipu proof verify`. */
+  /** Of the policy, the definition, the account and any later issuer, for `quipu proof verify`. */
   proofs: Uint8Array[];
 }
 
@@ -90,7 +115,7 @@ export class Asset {
     return this.#submit(this.operations.open(account, options), options);
   }
 
-  /** Pays from the issuer's account, which may be negative. */
+  /** Pays from the current issuer's account, which may be negative. */
   issue(amount: Amount, options: Omit<PaymentOptions, "payer"> & SubmitOptions): Promise<Applied> {
     return this.#submit(this.operations.issue(amount, options), options);
   }
@@ -110,29 +135,85 @@ export class Asset {
     return this.#submit(this.operations.post(hold, options), options);
   }
 
-  /** Releases a hold. Before its deadline, only the payee's owner can. */
+  /** Releases a hold. Before its deadline, only the payee's owner can, or the issuer if the payer is frozen. */
   void(hold: string, options: SettleOptions & SubmitOptions): Promise<Applied> {
     return this.#submit(this.operations.void(hold, options), options);
   }
 
-  /** The issuer, the decimal places, the cap and the amount issued. Null if the asset is not defined. */
+  /** Pays back the transfer or post with the id `payment`, or a part of it. Only its payee's owner can. */
+  refund(payment: string, options: RefundOptions & SubmitOptions): Promise<Applied> {
+    return this.#submit(this.operations.refund(payment, options), options);
+  }
+
+  /** Closes an empty account permanently. Only its owner can. */
+  close(account?: string, options: { id?: string } & SubmitOptions = {}): Promise<Applied> {
+    return this.#submit(this.operations.close(account, options), options);
+  }
+
+  /** Stops payments from and to an account. Only the issuer can, and only in a namespace with controls. */
+  freeze(account: string, options: FreezeOptions & SubmitOptions = {}): Promise<Applied> {
+    return this.#submit(this.operations.freeze(account, options), options);
+  }
+
+  /** Makes a frozen account active again. */
+  unfreeze(account: string, options: { id?: string } & SubmitOptions = {}): Promise<Applied> {
+    return this.#submit(this.operations.unfreeze(account, options), options);
+  }
+
+  /** Pays from a frozen account. Only the issuer can, and `id` is among its ids. `memo` must state the reason. */
+  async forceTransfer(
+    amount: Amount,
+    options: Required<PaymentOptions> & SubmitOptions & { memo: Data },
+  ): Promise<Applied> {
+    if (!options.memo?.length) throw new RangeError("a forced transfer needs a reason; pass it as memo");
+    return this.#submit(this.operations.forceTransfer(amount, options), options);
+  }
+
+  /** Nominates the next issuer, or withdraws the nomination if `account` is null. Only the issuer can. */
+  setIssuer(account: string | null, options: { id?: string } & SubmitOptions = {}): Promise<Applied> {
+    return this.#submit(this.operations.setIssuer(account, options), options);
+  }
+
+  /** Makes the nominated account the issuer, and debits it by the amount issued. Only its owner can. */
+  async acceptIssuer(account?: string, options: { id?: string } & SubmitOptions = {}): Promise<Applied> {
+    for (let attempt = 1; ; attempt += 1) {
+      try {
+        return await this.#submit(this.operations.acceptIssuer(account, options), options);
+      } catch (error) {
+        // Any payment from or to the issuer outdates the amount that was read.
+        const isOutdated = error instanceof Failed && error.detail === "issuer_mismatch";
+        if (!isOutdated || attempt === TAKEOVER_ATTEMPTS) throw error;
+      }
+    }
+  }
+
+  /** The current issuer, the decimal places, the cap and the amount issued. Null if the asset is not defined. */
   definition({ at }: At = {}): Promise<AssetRecord | null> {
     return this.client.find(this.#path, { at });
   }
 
-  /** Null if the account is not open. */
+  /** An account's balance and status. Null if it was never opened. */
   async balance(account: string, { at }: At = {}): Promise<AccountRecord | null> {
     return this.client.find(`${this.#path}/accounts/${segment(await this.#explicit(account))}`, { at });
   }
 
-  /**
-   * An account's postings up to one height, oldest first, or only those of the blocks after the height `after`. Throws
-   * `Refused` if it is not open.
-   */
-  async *statement(account: string, { at, after }: At & { after?: string } = {}): AsyncGenerator<Posting> {
+  /** An account's postings up to one height, by default oldest first. Throws `Refused` if it was never opened. */
+  async *statement(account: string, options: StatementOptions = {}): AsyncGenerator<Posting> {
+    const { at, after, since, until, reverse } = options;
+    const query = {
+      at,
+      ...reverseQuery(reverse),
+      ...(since !== undefined && { since: String(toMilliseconds(since, "since")) }),
+      ...(until !== undefined && { until: String(toMilliseconds(until, "until")) }),
+      // In reverse, the node's `after` would select the older blocks.
+      ...(after !== undefined && !reverse && { after: `${after}.${LAST_POSITION}` }),
+    };
+    if (reverse && !/^\d+$/.test(after ?? "0")) throw new RangeError('after must be a height, such as "7"');
     const path = `${this.#path}/accounts/${segment(await this.#explicit(account))}/statement`;
-    const start = after === undefined ? undefined : `${after}.${LAST_POSITION}`;
-    yield* pages<Posting>(this.client, path, "postings", { at, after: start });
+    for await (const posting of pages<Posting>(this.client, path, "postings", query)) {
+      if (reverse && BigInt(posting.version.height) <= BigInt(after ?? 0)) return;
+      yield posting;
+    }
   }
 
   /** All accounts, or those of one owner, at one height. */
@@ -154,7 +235,7 @@ export class Asset {
   }
 
   /**
-   * Follows the applied transfers and posts, all or those to one account. Like `Client.watch`, it starts at the block
+   * Follows the applied payments of any kind, all or those to one account. Like `Client.watch`, it starts at the block
    * `from`, or at the next block after the first item is requested.
    */
   async *payments({ payee, ...start }: { payee?: string; from?: string } = {}): AsyncGenerator<{
@@ -173,8 +254,8 @@ export class Asset {
   }
 
   /**
-   * Fetches and verifies proofs of a balance, of the asset's definition and of the namespace's policy. Throws `Wrong`
-   * if they do not prove it. The options are those of `verifyProof`.
+   * Fetches and verifies proofs of a balance, of the asset's definition and issuer, and of the namespace's policy.
+   * Throws `Wrong` if they do not prove it. The options are those of `verifyProof`.
    *
    * The node says whether a bare name is a member or an organisation. Give the prefix, or check `account`.
    */
@@ -200,9 +281,11 @@ export class Asset {
     const hasPolicy = policy.version !== null && same(toBytes(policy.value ?? ""), ASSETS_POLICY);
     expect(hasPolicy, `the namespace ${this.namespace} does not have the policy assets`);
     expect(asset.value !== null, `the asset ${JSON.stringify(this.name)} is not defined`);
+    // The definition has only the first issuer.
+    const later = await prove(`${this.namespace}.balance`, issuerKey(this.name), { at: balance.height });
     // Before the policy, the companion was an ordinary namespace, whose writers could put anything.
     const since = BigInt(policy.version!.height);
-    const isComputed = [asset, balance].every(({ version }) => version === null || BigInt(version.height) > since);
+    const isComputed = [asset, balance, later].every(({ version }) => !version || BigInt(version.height) > since);
     expect(isComputed, "it shows a record that was written before the namespace had its policy");
     const { issuer, decimals } = decode(Definition, toBytes(asset.value));
     const record = balance.value === null ? null : decode(Balance, toBytes(balance.value));
@@ -210,10 +293,10 @@ export class Asset {
       account: accountText(parsed),
       available: record && formatAmount(record.available, decimals),
       held: record && formatAmount(record.held, decimals),
-      issuer: accountText(issuer),
+      issuer: accountText(later.value === null ? issuer : decode(Account, toBytes(later.value))),
       height: balance.height,
       time: balance.time,
-      proofs,
+      proofs: later.value === null ? proofs.slice(0, -1) : proofs,
     };
   }
 

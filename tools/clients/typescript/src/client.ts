@@ -10,6 +10,7 @@ import { Wrong, fromHex, networkId, toHex } from "./encoding.js";
 import { type MembershipBlock, type Operation, hash, readGenesis, signTransaction } from "./ledger.js";
 import { checkedNamespace, checkedOperations, copyBatch, describe, operationsOf, toBytes } from "./operations.js";
 import { checkedWindow, pipeline } from "./pipeline.js";
+import { reverseQuery } from "./parameters.js";
 import { expectWholeProof } from "./proof.js";
 import { expectWholeReceipt } from "./receipt.js";
 import type { ChainEvent, Change, Data, Entry, Result, TransactionRecord } from "./responses.js";
@@ -471,10 +472,13 @@ export class Client {
     return this.#scanPages(`/v1/state/${namespaceInUrl(namespace)}?prefix=${inUrl(prefix)}${order}`, at);
   }
 
-  /** Each value that the key has had, the oldest first. Not for the keys `.` and `..`, which `fetch` cannot ask for. */
-  history(key: Data, namespace = "default"): AsyncGenerator<Change> {
+  /**
+   * Each value that the key has had, the oldest first unless `reverse` is set. Not for the keys `.` and `..`, which
+   * `fetch` cannot ask for.
+   */
+  history(key: Data, namespace = "default", { reverse }: { reverse?: boolean } = {}): AsyncGenerator<Change> {
     if (isDropped(key)) throw new Error("`fetch` cannot ask for the history of this key; run: quipu history KEY");
-    return this.#historyPages(`/v1/history/${namespaceInUrl(namespace)}/${inUrl(key)}`);
+    return this.#historyPages(`/v1/history/${namespaceInUrl(namespace)}/${inUrl(key)}`, reverseQuery(reverse));
   }
 
   /**
@@ -545,15 +549,15 @@ export class Client {
     }
   }
 
-  async *#historyPages(path: string): AsyncGenerator<Change> {
-    let page: Page<Change> = await this.#json(path);
+  async *#historyPages(path: string, query: Query): AsyncGenerator<Change> {
+    let page: Page<Change> = await this.#json(path, query);
     const height = BigInt(page.height);
     for (;;) {
       // Older nodes add the versions that were written since the first page.
       const entries = page.entries.filter(({ version }) => BigInt(version.height) <= height);
       yield* entries;
       if (page.next === null || entries.length < page.entries.length) return;
-      page = await this.#json(path, { after: position(page.next) });
+      page = await this.#json(path, { ...query, after: position(page.next) });
       if (BigInt(page.height) < height) throw new Error(`a history at height ${height} got a page of ${page.height}`);
     }
   }

@@ -4,12 +4,14 @@ export { type Amount, formatAmount, parseAmount } from "./amounts.js";
 export {
   type AssetOperations,
   type DefineOptions,
+  type FreezeOptions,
   type HoldOptions,
   type PaymentOptions,
+  type RefundOptions,
   type SettleOptions,
   UnknownRecord,
 } from "./asset-operations.js";
-export { Asset, type ProvenBalance, listAssets } from "./assets.js";
+export { Asset, type ProvenBalance, type StatementOptions, listAssets } from "./assets.js";
 export { Client, Failed, type Options, Refused, Unsettled, put, remove, require } from "./client.js";
 export { Wrong, fromHex, toHex } from "./encoding.js";
 export { type ProvenPayments, combine, instructionsIn, verifyPayments } from "./instructions.js";

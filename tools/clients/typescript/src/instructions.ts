@@ -2,7 +2,8 @@
  * Asset instructions as operations, their guards, and what a receipt proves about them. Nothing here needs a node.
  *
  * An instruction has its amount in the smallest unit, and the same bytes could be put into an ordinary namespace. Two
- * `require` operations, the guards, therefore state the namespace's policy and the asset's definition.
+ * `require` operations, the guards, therefore state the namespace's policy and the asset's definition. If the asset
+ * has been taken over, a third guard states its current issuer.
  */
 
 import { formatAmount } from "./amounts.js";
@@ -22,26 +23,53 @@ const UNSAFE = /[\p{Cc}\u200e\u200f\u2028-\u202e\u2066-\u2069]/gu;
 /** The key of an asset's definition in the companion namespace. */
 export const assetKey = (asset: string): Uint8Array => records.RecordKey.write(["asset", asset]);
 
+/** The key of the current issuer. It is absent until the asset is taken over. */
+export const issuerKey = (asset: string): Uint8Array => records.RecordKey.write(["issuer", asset]);
+
 /** A string that is equal for equal operations. */
 export const identity = (operation: Operation): string => toHex(Operation.write(operation));
 
 const policyGuard = (namespace: string) => require(`policy/${namespace}`, { value: ASSETS_POLICY }, SYSTEM_NAMESPACE);
 
-export function guards(namespace: string, asset: string, definition: records.Definition): Operation[] {
+/** What the guards state about an asset. */
+export interface Guarded {
+  definition: records.Definition;
+  /** The account that has taken the asset over. */
+  laterIssuer: records.Account | null;
+}
+
+export const issuerOf = ({ definition, laterIssuer }: Guarded): records.Account => laterIssuer ?? definition.issuer;
+
+export function issuerGuard(namespace: string, asset: string, issuer: records.Account): Operation {
+  return require(issuerKey(asset), { value: records.Account.write(issuer) }, `${namespace}.balance`);
+}
+
+export function guards(namespace: string, asset: string, { definition, laterIssuer }: Guarded): Operation[] {
   const value = records.Definition.write(definition);
-  return [policyGuard(namespace), require(assetKey(asset), { value }, `${namespace}.balance`)];
+  const issuer = laterIssuer ? [issuerGuard(namespace, asset, laterIssuer)] : [];
+  return [policyGuard(namespace), require(assetKey(asset), { value }, `${namespace}.balance`), ...issuer];
+}
+
+/** The account that `operation` states, if it is an issuer guard for the asset of `put`. */
+export function guardedIssuer([kind, operation]: Operation, put: InstructionPut): records.Account | null {
+  if (kind !== "require" || operation.condition[0] !== "value") return null;
+  const isGuard = operation.namespace === `${put.namespace}.balance` && same(operation.key, issuerKey(put.asset));
+  return isGuard ? decoded(records.Account, operation.condition[1]) : null;
 }
 
 /**
  * Joins operations, and arrays of them, into one transaction. Each guard comes once, at the end, so that a refusal
- * names the instruction that caused it.
+ * names the instruction that caused it. A take-over changes the issuer, so its asset gets no issuer guard.
  */
 export function combine(...parts: (Operation | Operation[])[]): Operation[] {
-  const operations = parts.flatMap((part, index) => checkedOperations(part, `part ${index}`));
-  const definitionOf = guardedDefinitions(operations);
-  const found = decodePuts(operations).flatMap((put) => {
-    const definition = definitionOf(put);
-    return definition ? guards(put.namespace, put.asset, definition) : [];
+  const given = parts.flatMap((part, index) => checkedOperations(part, `part ${index}`));
+  const puts = decodePuts(given);
+  const takeovers = puts.filter(({ action }) => action[0] === "takeover");
+  const operations = given.filter((operation) => !takeovers.some((put) => guardedIssuer(operation, put)));
+  const guardedOf = guardedAssets(operations);
+  const found = puts.flatMap((put) => {
+    const guarded = guardedOf(put);
+    return guarded ? guards(put.namespace, put.asset, guarded) : [];
   });
   const unique = new Map(found.map((guard) => [identity(guard), guard]));
   const isGuard = (operation: Operation) => operation[0] === "require" && unique.has(identity(operation));
@@ -69,9 +97,20 @@ export function decodePuts(operations: Operation[]): InstructionPut[] {
 
 /** The payer, the payee and the amount, as far as the action has them. */
 export function paymentOf([kind, content]: records.Action): Partial<records.Payment> {
-  if (kind === "define" || kind === "open") return {};
-  return kind === "transfer" || kind === "void" ? content : content.payment;
+  if (kind === "transfer" || kind === "void" || kind === "order") return content;
+  if (kind === "hold" || kind === "post" || kind === "refund") return content.payment;
+  if (kind !== "takeover") return {};
+  return { payer: content.to, payee: content.from, ...(content.issued !== null && { amount: content.issued }) };
 }
+
+/** The one account of an action that moves no money. */
+function subjectOf([kind, content]: records.Action): records.Account | null {
+  if (kind === "open" || kind === "close" || kind === "nominate") return content;
+  return kind === "define" ? content.issuer : kind === "freeze" ? content.account : null;
+}
+
+export const needsLevel4 = ({ action }: InstructionPut): boolean =>
+  ["freeze", "order", "close", "refund", "nominate", "takeover"].includes(action[0]);
 
 function decoded<T>(kind: Kind<T>, data: Uint8Array): T | null {
   try {
@@ -82,8 +121,8 @@ function decoded<T>(kind: Kind<T>, data: Uint8Array): T | null {
   }
 }
 
-/** Returns a function that gives the definition of a put's asset, if the transaction has both guards. */
-function guardedDefinitions(operations: Operation[]): (put: InstructionPut) => records.Definition | null {
+/** Returns a function that gives what the guards state about a put's asset, if the first two are present. */
+function guardedAssets(operations: Operation[]): (put: InstructionPut) => Guarded | null {
   const required = operations.flatMap(([kind, operation]) =>
     kind === "require" && operation.condition[0] === "value" ? [{ ...operation, value: operation.condition[1] }] : [],
   );
@@ -92,8 +131,10 @@ function guardedDefinitions(operations: Operation[]): (put: InstructionPut) => r
   return ({ namespace, asset }) => {
     const policies = valuesOf(SYSTEM_NAMESPACE, policyGuard(namespace)[1].key);
     if (!policies.some((policy) => same(policy, ASSETS_POLICY))) return null;
-    const values = valuesOf(`${namespace}.balance`, assetKey(asset));
-    return values.map((value) => decoded(records.Definition, value)).find(Boolean) ?? null;
+    const first = <T>(kind: Kind<T>, key: Uint8Array) =>
+      valuesOf(`${namespace}.balance`, key).reduce<T | null>((found, value) => found ?? decoded(kind, value), null);
+    const definition = first(records.Definition, assetKey(asset));
+    return definition && { definition, laterIssuer: first(records.Account, issuerKey(asset)) };
   };
 }
 
@@ -102,20 +143,20 @@ function guardedDefinitions(operations: Operation[]): (put: InstructionPut) => r
  * `amount`, `decimals` and `issuer` are null: the put may be ordinary data.
  */
 export function instructionsIn(operations: Operation[]): Instruction[] {
-  const definitionOf = guardedDefinitions(operations);
-  return decodePuts(operations).map((put) => describe(put, definitionOf(put)));
+  const guardedOf = guardedAssets(operations);
+  return decodePuts(operations).map((put) => describe(put, guardedOf(put)));
 }
 
-function describe(put: InstructionPut, definition: records.Definition | null): Instruction {
+function describe(put: InstructionPut, guarded: Guarded | null): Instruction {
   const [kind, content] = put.action;
   const { payer, payee, amount } = paymentOf(put.action);
-  const account = kind === "define" ? content.issuer : kind === "open" ? content : null;
-  const fields = {
+  const [account, definition] = [subjectOf(put.action), guarded && guarded.definition];
+  const fields: Omit<Instruction, "text"> = {
     operation: String(put.operation),
     namespace: put.namespace,
     owner: ownerText(put.id.owner),
     id: put.id.id,
-    kind,
+    kind: kind === "freeze" && content.status === null ? "unfreeze" : kind,
     asset: put.asset,
     account: account && accountText(account),
     from: payer ? accountText(payer) : null,
@@ -125,8 +166,11 @@ function describe(put: InstructionPut, definition: records.Definition | null): I
     deadline: kind === "hold" ? String(content.deadline) : null,
     hold: kind === "post" || kind === "void" ? content.hold : null,
     decimals: definition && String(definition.decimals),
-    issuer: definition && accountText(definition.issuer),
+    issuer: guarded && accountText(kind === "takeover" ? content.from : issuerOf(guarded)),
     cap: kind === "define" && content.cap ? formatAmount(content.cap, content.decimals) : null,
+    ...(kind === "freeze" && { status: content.status ?? "active" }),
+    ...(kind === "close" && { status: "closed" }),
+    ...(kind === "refund" && { original: content.original.id, original_owner: ownerText(content.original.owner) }),
   };
   const unguarded = "; the transaction does not show that this namespace enforces assets";
   const basis = fields.issuer ? `, issuer ${quoted(fields.issuer)}` : unguarded;
@@ -141,7 +185,8 @@ function quoted(name: string): string {
 }
 
 function words([kind, content]: records.Action, fields: Omit<Instruction, "text">): string {
-  const amount = fields.amount ?? `${fields.units} of the smallest unit of`;
+  const units = BigInt(fields.units ?? 0);
+  const amount = fields.decimals ? formatAmount(units, Number(fields.decimals)) : `${units} of the smallest unit of`;
   const names = [fields.asset, fields.account, fields.from, fields.to, fields.hold];
   const [asset, account, from, to, hold] = names.map((name) => quoted(name ?? ""));
   const route = `${asset} from ${from} to ${to}`;
@@ -160,17 +205,33 @@ function words([kind, content]: records.Action, fields: Omit<Instruction, "text"
       return `payment of ${amount} ${route} out of the hold ${hold}`;
     case "void":
       return `release of the hold ${hold} in ${route}, without payment`;
+    case "freeze": {
+      const changes = { frozen: "freezing of", debits_frozen: "freezing of debits from", active: "unfreezing of" };
+      return `${changes[content.status ?? "active"]} the account ${account} in ${asset}`;
+    }
+    case "order":
+      return `payment of ${amount} ${route}, ordered by the issuer`;
+    case "close":
+      return `closing of the account ${account} in ${asset}`;
+    case "refund":
+      return `refund of ${amount} ${route} for the payment ${quoted(content.original.id)}`;
+    case "nominate":
+      if (content === null) return `withdrawal of the nomination of an issuer of ${asset}`;
+      return `nomination of ${account} as the issuer of ${asset}`;
+    case "takeover":
+      return `change of the issuer from ${to} to ${from}, with ${amount} ${asset} issued`;
   }
 }
 
-export const isPayment = ({ kind }: Instruction): boolean => kind === "transfer" || kind === "post";
+export const isPayment = ({ kind, units }: Instruction): boolean =>
+  ["transfer", "post", "order", "refund", "takeover"].includes(kind) && units !== null;
 
 /** What a receipt proves about assets. */
 export interface ProvenPayments {
   id: string;
   height: bigint;
   applied: boolean;
-  /** The transfers and posts that are proven to have paid. */
+  /** The transfers, posts, orders, refunds and take-overs that are proven to have paid. */
   payments: Instruction[];
   /** All that the transaction asked for, proven or not. */
   instructions: Instruction[];

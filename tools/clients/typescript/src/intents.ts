@@ -7,6 +7,7 @@
 import { Backoff } from "./backoff.js";
 import { type Client, Failed, Unsettled, VERIFIER, isPassing } from "./client.js";
 import { type Of, compare, decode, fromHex, joined, toHex } from "./encoding.js";
+import { decodePuts, needsLevel4 } from "./instructions.js";
 import { type Operation, hash, readHeader } from "./ledger.js";
 import { put, remove, toBytes } from "./operations.js";
 import { readGovernance } from "./policies.js";
@@ -291,6 +292,11 @@ async function readLink(verifier: Leg, source: Leg): Promise<Of<typeof LinkRecor
 /** The keys in the system namespace of the locks that a leg takes, in order. */
 async function lockKeys({ client, operations }: Leg): Promise<string[]> {
   const { policies } = await readGovernance(client);
+  const unfit = decodePuts(operations).find((put) => policies.get(put.namespace) === "assets" && needsLevel4(put));
+  if (unfit) {
+    const action = `the action ${unfit.action[0]} in namespace ${unfit.namespace}`;
+    throw new RangeError(`${action} cannot be part of an intent; submit it in a transaction on its own ledger`);
+  }
   // By the state key in hex, which sorts as its bytes do.
   const locks = new Map<string, string>();
   for (const [, { namespace, key }] of operations) {

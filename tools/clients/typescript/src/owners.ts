@@ -45,6 +45,8 @@ export function explicitText({ owner, label }: Account): string {
   return label === null ? owner.join(":") : `${owner.join(":")}/${label}`;
 }
 
+export const isSameAccount = (a: Account, b: Account): boolean => explicitText(a) === explicitText(b);
+
 /** Resolves names by the network's membership, which it caches for a few seconds. */
 export class Directory {
   readonly #client: Client;

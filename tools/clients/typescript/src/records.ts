@@ -1,4 +1,4 @@
-/** The encodings of policies, owners and assets, by section 21 of `ledger/FORMAT.md`. */
+/** The encodings of policies, owners and assets, by sections 21 and 25 of `ledger/FORMAT.md`. */
 
 import { MAX_UNITS } from "./amounts.js";
 import { type Kind, type Of, choice, only, option, structure, text, u8, u64, variants } from "./encoding.js";
@@ -19,7 +19,7 @@ const Name = only(text, (name) => name !== "" && new TextEncoder().encode(name).
 export const Owner = variants({ member: Name, organisation: Name });
 export type Owner = Of<typeof Owner>;
 export const Amount = only(u128, (units) => units >= 1n && units <= MAX_UNITS, "an amount");
-const Account = structure({ owner: Owner, label: option(Name) });
+export const Account = structure({ owner: Owner, label: option(Name) });
 export type Account = Of<typeof Account>;
 const Payment = structure({ payer: Account, payee: Account, amount: Amount });
 export type Payment = Of<typeof Payment>;
@@ -38,6 +38,12 @@ const Action = variants({
   hold: structure({ payment: Payment, deadline: u64 }),
   post: structure({ hold: Name, payment: Payment }),
   void: structure({ hold: Name, payer: Account, payee: Account }),
+  freeze: structure({ account: Account, status: option(choice("debits_frozen", "frozen")) }),
+  order: Payment,
+  close: Account,
+  refund: structure({ original: InstructionId, payment: Payment }),
+  nominate: option(Account),
+  takeover: structure({ from: Account, to: Account, issued: option(Amount), limit: Amount }),
 });
 export type Action = Of<typeof Action>;
 export const Instruction = structure({ asset: Name, action: Action });
@@ -45,5 +51,9 @@ export const RecordKey = variants({
   asset: Name,
   account: structure({ account: Account, asset: Name }),
   hold: InstructionId,
+  status: structure({ account: Account, asset: Name }),
+  issuer: Name,
+  nominee: Name,
+  refunded: InstructionId,
 });
 export const Balance = structure({ available: i128, held: i128, credit_limit: option(Amount) });

@@ -72,16 +72,19 @@ export interface Result {
 
 export type Policy = "write-once" | "owned" | "assets";
 
-/** What a put asks of an asset. A field that does not apply to its `kind` is null. */
+export type AccountStatus = "active" | "debits_frozen" | "frozen" | "closed";
+
+/** What a put asks of an asset. A field that does not apply to its `kind` is null or absent. */
 export interface Instruction {
   operation: string;
   namespace: string;
   owner: string;
   id: string;
-  kind: "define" | "open" | "transfer" | "hold" | "post" | "void";
+  kind: Posting["kind"] | "define" | "open" | "freeze" | "unfreeze" | "close" | "nominate";
   asset: string;
-  /** The account that is opened, or the issuer's in a `define`. */
+  /** The account that is opened, frozen, unfrozen, closed or nominated, or the issuer's in a `define`. */
   account: string | null;
+  /** The payer. In a `takeover` it is the new issuer, who pays the amount issued to the old one. */
   from: string | null;
   to: string | null;
   /** Null if the decimal places are unknown. */
@@ -96,6 +99,11 @@ export interface Instruction {
   cap: string | null;
   /** In words, with control characters escaped. */
   text: string;
+  /** The status that a `freeze`, an `unfreeze` or a `close` gives the account. */
+  status?: AccountStatus;
+  /** The id of the payment that a `refund` pays back. It belongs to `original_owner`. */
+  original?: string;
+  original_owner?: string;
 }
 
 /** An applied instruction. `transaction` and `time` are null if the node has pruned the block. */
@@ -105,6 +113,10 @@ export interface StoredInstruction extends Omit<Instruction, "operation"> {
   version: Version;
   transaction: string | null;
   time: string | null;
+  /** As in `Posting`. Also null if the node has pruned the block. */
+  memo?: Data | null;
+  /** The sum of the refunds of a transfer or a post. */
+  refunded?: string | null;
 }
 
 /** The transaction that applied some instructions. */
@@ -119,10 +131,15 @@ export interface AssetRecord {
   namespace: string;
   asset: string;
   decimals: string;
+  /** The current issuer. */
   issuer: string;
   cap: string | null;
   issued: string;
   version: Version;
+  /** The account that may take over as the issuer. */
+  nominee?: string | null;
+  /** Whether the issuer may freeze accounts and force transfers. */
+  controls?: boolean;
 }
 
 export interface AccountRecord {
@@ -134,6 +151,7 @@ export interface AccountRecord {
   available: string;
   held: string;
   version: Version;
+  status?: AccountStatus;
 }
 
 /** An open hold. */
@@ -154,7 +172,7 @@ export interface Posting {
   version: Version;
   owner: string;
   id: string;
-  kind: "transfer" | "hold" | "post" | "void";
+  kind: "transfer" | "hold" | "post" | "void" | "order" | "refund" | "takeover";
   counterparty: string;
   hold: string | null;
   /** The change of `balance`. */
@@ -164,6 +182,11 @@ export interface Posting {
   held: string;
   /** The sum of `available` and `held` after the instruction. */
   balance: string;
+  /** The memo of the transaction. Null if that is empty, and for a payment in an intent. */
+  memo?: Data | null;
+  /** The id of the payment that a `refund` pays back. It belongs to `original_owner`. */
+  original?: string | null;
+  original_owner?: string | null;
 }
 
 /** An executed transaction. */

@@ -1,13 +1,17 @@
 /** Submits transactions with asset instructions so that repeating one has no further effect. */
 
+import { AssetReader } from "./asset-state.js";
 import { type Client, Failed, Refused, VERIFIER } from "./client.js";
 import { toHex } from "./encoding.js";
-import { combine, decodePuts, identity } from "./instructions.js";
+import { combine, decodePuts, guardedIssuer, identity, issuerGuard, needsLevel4 } from "./instructions.js";
 import type { Operation } from "./ledger.js";
 import { put, remove } from "./operations.js";
-import { explicitText, segment } from "./owners.js";
+import { explicitText, isSameAccount, segment } from "./owners.js";
 import type { InstructionId } from "./records.js";
-import type { Applied, Data, StoredInstruction } from "./responses.js";
+import type { Applied, Data, Result, StoredInstruction } from "./responses.js";
+
+/** How often one call renews an issuer guard. Each renewal follows a take-over. */
+const MOST_RENEWALS = 4;
 
 /** The options of `Client.submit`. The outcome is always awaited. */
 export interface SubmitOptions {
@@ -33,10 +37,14 @@ export async function submitInstructions(
   }
   const operations = combine(...parts);
   try {
-    const { id, height, position } = await client.submit(operations, options);
+    const { id, height, position } = await submitWithCurrentIssuers(client, operations, options);
     return { id, height, position, repeated: false };
   } catch (error) {
     if (!(error instanceof Failed) || error.result.reason !== "requirement_failed") throw error;
+    if (error.detail === "malformed" && error.operation && decodePuts([error.operation]).some(needsLevel4)) {
+      const message = "this action needs protocol level 4; ask the administrators to run `quipu network upgrade`";
+      throw new Failed({ ...error.result, detail_message: message }, operations);
+    }
     // Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
     let earlier = await findEarlier(client, operations);
     const isIdUsed = earlier !== null || error.detail === "id_used";
@@ -50,6 +58,33 @@ export async function submitInstructions(
     // The id may have paid exactly this, in a transaction with other writes, so the advice is not simply to change it.
     const message = "the owner has already used this id; look up its instruction, because a new id could pay twice";
     throw new Failed({ ...error.result, detail_message: message }, operations);
+  }
+}
+
+/**
+ * Submits, and signs again if an issuer guard is outdated. That needs no proof of the failure, because the instructions
+ * keep their ids.
+ */
+async function submitWithCurrentIssuers(client: Client, given: Operation[], options: SubmitOptions): Promise<Result> {
+  for (let operations = given, renewals = 0; ; renewals += 1) {
+    try {
+      return await client.submit(operations, options);
+    } catch (error) {
+      if (!(error instanceof Failed) || error.operation === null || renewals === MOST_RENEWALS) throw error;
+      const failed = error.operation;
+      const puts = decodePuts(operations).filter((put) => guardedIssuer(failed, put));
+      if (!puts[0]) throw error;
+      const [{ namespace, asset }, former] = [puts[0], guardedIssuer(failed, puts[0])!];
+      const issuer = (await new AssetReader(client, namespace, asset).current())?.laterIssuer;
+      if (!issuer || isSameAccount(issuer, former)) throw error;
+      // With a new guard, an issue would spend the former issuer's own money.
+      if (puts.some(({ action }) => action[0] === "transfer" && isSameAccount(action[1].payer, former))) {
+        throw new Failed({ ...error.result, detail_message: "the payer is no longer the asset's issuer" }, operations);
+      }
+      operations = operations.map((old) =>
+        identity(old) === identity(failed) ? issuerGuard(namespace, asset, issuer) : old,
+      );
+    }
   }
 }
 

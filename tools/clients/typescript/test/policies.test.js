@@ -174,6 +174,7 @@ test("a name is read by the membership", async () => {
 
 test("a repeated payment pays once, and only an equal one succeeds", live, async () => {
   const { alice, bob } = await bank("ts-retry");
+  assert.match((await refused("malformed", bob.close())).message, /quipu network upgrade/);
   assert.equal((await alice.open()).repeated, true);
   // The program does not learn the outcome of its first attempt.
   const order = { payee: "bob", id: "ts-1" };

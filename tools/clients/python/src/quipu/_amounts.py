@@ -30,6 +30,11 @@ def parse_amount(amount: Amount, decimals: int) -> int:
     return units
 
 
+def parse_total(total: str, decimals: int) -> int:
+    """Like `parse_amount` for a sum that a node reports, which may be zero."""
+    return 0 if re.fullmatch("[0.]+", str(total)) else parse_amount(total, decimals)
+
+
 def format_amount(units: int, decimals: int) -> str:
     """Writes a number of the smallest unit with all decimal places, such as `-0.05`."""
     digits = str(abs(units)).rjust(decimals + 1, "0")

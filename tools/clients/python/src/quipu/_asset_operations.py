@@ -1,16 +1,29 @@
 """Builds the operations of an asset's instructions."""
 
+import secrets
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple, TypeAlias
 
 import quipu
 from blake3 import blake3
 from quipu import InvalidType, InvalidValue, verify
-from quipu._amounts import Amount, parse_amount
-from quipu._instructions import guards
-from quipu._owners import Account, Directory, Owner, account_text, checked_name, segment
+from quipu._amounts import Amount, parse_amount, parse_total
+from quipu._asset_state import AssetReader, AssetState
+from quipu._instructions import guards, kind_name
+from quipu._owners import Account, Directory, Owner, account_text, checked_name, owner_text
 from quipu._submit import read_instruction
 from quipu.responses import Operation
+
+_Action: TypeAlias = tuple[str, Any]
+
+
+class _Stored(NamedTuple):
+    """An applied instruction. `content` has the fields of the action."""
+
+    owner: Owner
+    kind: str
+    content: Any
+    refunded: str
 
 
 class AssetOperations:
@@ -19,8 +32,9 @@ class AssetOperations:
 
     def __init__(self, client: quipu.Client, directory: Directory, namespace: str, name: str) -> None:
         self._client, self._directory, self._namespace, self._name = client, directory, namespace, name
-        self._stored: Any = None  # the definition in the chain, which never changes
-        self._proposed: Any = None  # the last one given to `define`, for instructions in the same transaction
+        self._reader = AssetReader(client, namespace, name)
+        # The last asset given to `define`, for instructions in the same transaction.
+        self._proposed: AssetState | None = None
 
     def define(
         self, *, decimals: int, issuer: str | None = None, cap: Amount | None = None, id: str | None = None
@@ -30,78 +44,159 @@ class AssetOperations:
         if not 0 <= decimals <= 18:
             raise InvalidValue("an asset has 0 to 18 decimal places")
         fields = self._account(issuer), decimals, None if cap is None else parse_amount(cap, decimals)
-        self._read_definition()  # names a namespace without the policy, which the guard would refuse without a detail
-        self._proposed = verify.decode(verify.Definition, verify.encode(verify.Definition, fields))
+        self._reader.cached()  # names a namespace without the policy, which the guard would refuse without a detail
+        self._proposed = AssetState(verify.decode(verify.Definition, verify.encode(verify.Definition, fields)))
         return self._instruct(fields[0][0], id, ("define", fields), self._proposed)
 
     def open(self, account: str | None = None, *, id: str | None = None) -> list[Operation]:
         opened = self._account(account)
-        return self._instruct(opened[0], id, ("open", opened), self._definition())
+        return self._instruct(opened[0], id, ("open", opened), self._asset())
 
     def issue(self, amount: Amount, *, payee: str, id: str) -> list[Operation]:
-        definition = self._definition()
-        payment = definition.issuer, self._directory.account(payee), parse_amount(amount, definition.decimals)
-        return self._instruct(payment[0][0], checked_name(id, "an id"), ("transfer", payment), definition)
+        asset = self._asset(is_fresh=True)
+        if earlier := self._earlier_use(checked_name(id, "an id"), "transfer", asset):
+            # The guard also names the former issuer, so a node cannot invent one and have it debited.
+            asset = asset._replace(later_issuer=earlier.content.payer)
+        payment = self._payment(amount, asset.issuer, payee, asset)
+        return self._instruct(asset.issuer[0], id, ("transfer", payment), asset)
 
     def transfer(self, amount: Amount, *, payee: str, id: str, payer: str | None = None) -> list[Operation]:
-        definition = self._definition()
-        payment = self._account(payer), self._directory.account(payee), parse_amount(amount, definition.decimals)
-        return self._instruct(payment[0][0], checked_name(id, "an id"), ("transfer", payment), definition)
+        asset, account = self._asset(), self._account(payer)
+        if account == asset.later_issuer:
+            asset = self._asset(is_fresh=True)  # `submit` does not renew the guard of an issue
+        payment = self._payment(amount, account, payee, asset)
+        return self._instruct(payment[0][0], checked_name(id, "an id"), ("transfer", payment), asset)
 
     def hold(
         self, amount: Amount, *, payee: str, id: str, deadline: datetime | int, payer: str | None = None
     ) -> list[Operation]:
-        definition = self._definition()
-        payment = self._account(payer), self._directory.account(payee), parse_amount(amount, definition.decimals)
-        action = "hold", (payment, _milliseconds(deadline))
-        return self._instruct(payment[0][0], checked_name(id, "an id"), action, definition)
+        asset = self._asset()
+        payment = self._payment(amount, self._account(payer), payee, asset)
+        action = "hold", (payment, milliseconds(deadline, "a deadline"))
+        return self._instruct(payment[0][0], checked_name(id, "an id"), action, asset)
 
     def post(self, hold: str, *, payer: str, amount: Amount | None = None, id: str | None = None) -> list[Operation]:
-        definition, held = self._definition(), self._held(hold, payer)
-        units = held.amount if amount is None else parse_amount(amount, definition.decimals)
-        return self._instruct(held.payee.owner, id, ("post", (hold, held._replace(amount=units))), definition)
+        asset, held = self._asset(), self._held(hold, payer)
+        units = held.amount if amount is None else parse_amount(amount, asset.definition.decimals)
+        return self._instruct(held.payee.owner, id, ("post", (hold, held._replace(amount=units))), asset)
 
     def void(self, hold: str, *, payer: str, id: str | None = None) -> list[Operation]:
-        definition, held = self._definition(), self._held(hold, payer)
-        # Before the deadline, only the payee's owner may void a hold. Afterwards any writer may, under its own ids.
+        asset, held = self._asset(is_fresh=True), self._held(hold, payer)
+        # Before the deadline, only the payee's owner may void a hold, or the issuer if the payer is frozen. Afterwards
+        # any writer may, under its own ids. The payer's status is not read, so that a repetition has the same owner.
         member, organisation = self._directory.signer()
-        owner = organisation if held.payee.owner == organisation else member
-        return self._instruct(owner, id, ("void", (hold, held.payer, held.payee)), definition)
+        entitled = [held.payee.owner, *([asset.issuer[0]] if asset.controls else [])]
+        owner = next((owner for owner in entitled if owner in (member, organisation)), member)
+        return self._instruct_once(owner, id, ("void", (hold, held.payer, held.payee)), asset)
 
-    def _instruct(self, owner: Owner, id: str | None, action: tuple[str, Any], definition: Any) -> list[Operation]:
-        value = verify.encode(verify.Instruction, (self._name, action))
-        # The actions without a required id can succeed only once, so their content identifies them.
-        id = f"{action[0]}-{blake3(value).hexdigest(16)}" if id is None else checked_name(id, "an id")
-        put = quipu.put(verify.encode(verify.InstructionId, (owner, id)), value, self._namespace)
-        return [put, *guards(self._namespace, self._name, verify.encode(verify.Definition, definition))]
+    def refund(self, payment: str, *, owner: str, id: str, amount: Amount | None = None) -> list[Operation]:
+        checked_name(id, "an id")
+        original = self._directory.owner(owner), checked_name(payment, "a payment's id")
+        asset, (paid, refunded) = self._asset(), self._paid(*original)
+        decimals = asset.definition.decimals
+        units = paid.amount - parse_total(refunded, decimals) if amount is None else parse_amount(amount, decimals)
+        if units <= 0:
+            # Either this call is a repetition, or the ledger refuses it with `exceeds_payment`.
+            earlier = self._stored(paid.payee.owner, id, "refund")
+            units = earlier.content.payment.amount if earlier else paid.amount
+        return self._instruct(paid.payee.owner, id, ("refund", (original, (paid.payee, paid.payer, units))), asset)
+
+    def close(self, account: str | None = None, *, id: str | None = None) -> list[Operation]:
+        closed = self._account(account)
+        return self._instruct(closed[0], id, ("close", closed), self._asset())
+
+    def freeze(self, account: str, *, debits_only: bool = False, id: str | None = None) -> list[Operation]:
+        status = "debits_frozen" if quipu._checked_flag(debits_only, "debits_only") else "frozen"
+        return self._as_issuer(id, ("freeze", (self._directory.account(account), status)))
+
+    def unfreeze(self, account: str, *, id: str | None = None) -> list[Operation]:
+        return self._as_issuer(id, ("freeze", (self._directory.account(account), None)))
+
+    def force_transfer(self, amount: Amount, *, payer: str, payee: str, id: str) -> list[Operation]:
+        asset = self._asset(is_fresh=True)
+        payment = self._payment(amount, self._directory.account(payer), payee, asset)
+        return self._instruct_once(asset.issuer[0], checked_name(id, "an id"), ("order", payment), asset)
+
+    def set_issuer(self, account: str | None, *, id: str | None = None) -> list[Operation]:
+        return self._as_issuer(id, ("nominate", None if account is None else self._directory.account(account)))
+
+    def accept_issuer(self, account: str | None = None, *, id: str | None = None) -> list[Operation]:
+        nominee, asset = self._account(account), self._asset(is_fresh=True)
+        _, decimals, cap = asset.definition
+        fields = asset.issuer, nominee, parse_total(asset.issued, decimals) or None, cap or verify.MAX_AMOUNT
+        # A repetition must state the same issuer and amount as the first call.
+        if id is not None and (earlier := self._stored(nominee[0], checked_name(id, "an id"), "take_over")):
+            fields = earlier.content._replace(to=nominee)
+        return self._instruct(nominee[0], id, ("take_over", fields), asset._replace(later_issuer=None))
+
+    def _instruct(self, owner: Owner, id: str | None, action: _Action, asset: AssetState) -> list[Operation]:
+        key = verify.encode(verify.InstructionId, (owner, self._id(id, action)))
+        put = quipu.put(key, verify.encode(verify.Instruction, (self._name, action)), self._namespace)
+        return [put, *guards(self._namespace, self._name, asset.definition, asset.later_issuer)]
+
+    def _instruct_once(self, owner: Owner, id: str | None, action: _Action, asset: AssetState) -> list[Operation]:
+        """For an `owner` that depends on the issuer. A repetition keeps the owner of the first call."""
+        id = self._id(id, action)
+        earlier = self._earlier_use(id, action[0], asset)
+        return self._instruct(earlier.owner if earlier else owner, id, action, asset)
+
+    def _as_issuer(self, id: str | None, action: _Action) -> list[Operation]:
+        asset = self._asset(is_fresh=True)
+        return self._instruct_once(asset.issuer[0], id, action, asset)
+
+    def _id(self, given: str | None, action: _Action) -> str:
+        """By default, an action that can succeed only once is identified by its content. The others get a random id, or
+        freezing an account for the second time would pass for a repetition."""
+        if given is not None:
+            return checked_name(given, "an id")
+        if action[0] in ("freeze", "nominate", "take_over"):
+            return f"{kind_name(action[0])}-{secrets.token_hex(16)}"
+        return f"{action[0]}-{blake3(verify.encode(verify.Instruction, (self._name, action))).hexdigest(16)}"
+
+    def _earlier_use(self, id: str, kind: str, asset: AssetState) -> _Stored | None:
+        """An instruction of the signer or its organisation with this id, if the asset has been taken over. The id may
+        be unused for the new issuer, so the ledger alone would let a repetition pay twice."""
+        owners = self._directory.signer() if asset.later_issuer and self._client.key else ()
+        return next(filter(None, (self._stored(owner, id, kind) for owner in owners)), None)
 
     def _account(self, text: str | None) -> Account:
         return (self._directory.signer()[0], None) if text is None else self._directory.account(text)
 
-    def _read_definition(self) -> None:
-        if self._stored is None:
-            if found := self._client.find(f"/v1/assets/{segment(self._namespace)}/{segment(self._name)}"):
-                # Only these bytes are guarded, so the decimal places must come from them.
-                self._stored = verify.decode(verify.Definition, bytes.fromhex(found["definition"]))
+    def _payment(self, amount: Amount, payer: Account, payee: str, asset: AssetState) -> tuple[Account, Account, int]:
+        return payer, self._directory.account(payee), parse_amount(amount, asset.definition.decimals)
 
-    def _definition(self) -> Any:
-        self._read_definition()
-        if definition := self._stored or self._proposed:
-            return definition
+    def _asset(self, is_fresh: bool = False) -> AssetState:
+        if asset := (self._reader.current() if is_fresh else self._reader.cached()) or self._proposed:
+            return asset
         raise UnknownRecord("unknown_asset", f"no asset {self._name!r} is defined in the namespace {self._namespace}")
+
+    def _stored(self, owner: Owner, id: str, *kinds: str) -> _Stored | None:
+        """The applied instruction with this id, if it is in this asset and of one of these kinds."""
+        if record := read_instruction(self._client, self._namespace, owner, id):
+            asset, (kind, content) = verify.decode(verify.Instruction, bytes.fromhex(record["value"]))
+            if asset == self._name and kind in kinds:
+                return _Stored(owner, kind, content, record.get("refunded") or "0")
+        return None
+
+    def _paid(self, owner: Owner, id: str) -> tuple[Any, str]:
+        """The payment of a transfer or a post, and the sum of its refunds."""
+        if stored := self._stored(owner, id, "transfer", "post"):
+            return stored.content.payment if stored.kind == "post" else stored.content, stored.refunded
+        cause = f"{owner_text(owner)!r} has no transfer or post {id!r} in {self._name!r}"
+        raise UnknownRecord("unknown_payment", f"{cause}; use the owner and the id that the statement shows")
 
     def _held(self, hold: str, payer: str) -> Any:
         """The payment of a hold. The instruction outlives the open hold, so a post or a void can be repeated."""
         account = self._directory.account(payer)
-        if stored := read_instruction(self._client, self._namespace, account[0], checked_name(hold, "a hold's id")):
-            asset, (kind, content) = verify.decode(verify.Instruction, bytes.fromhex(stored["value"]))
-            if (asset, kind) == (self._name, "hold") and content.payment.payer == account:
-                return content.payment
+        stored = self._stored(account[0], checked_name(hold, "a hold's id"), "hold")
+        if stored and stored.content.payment.payer == account:
+            return stored.content.payment
         raise UnknownRecord("unknown_hold", f"{account_text(account)!r} has no hold {hold!r} in {self._name!r}")
 
 
 class UnknownRecord(InvalidValue):
-    """An instruction cannot be built, and nothing was sent. `detail` is `unknown_asset` or `unknown_hold`."""
+    """An instruction cannot be built, and nothing was sent. `detail` is `unknown_asset`, `unknown_hold` or
+    `unknown_payment`."""
 
     def __init__(self, detail: str, message: str) -> None:
         super().__init__(detail, message)
@@ -111,13 +206,14 @@ class UnknownRecord(InvalidValue):
         return self.detail_message
 
 
-def _milliseconds(deadline: datetime | int) -> int:
-    if isinstance(deadline, datetime):
-        if deadline.utcoffset() is None:
-            raise InvalidValue("a deadline needs a time zone, as in datetime.now(UTC)")
-        deadline = (deadline - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
-    if type(deadline) is not int:
-        raise InvalidType(f"a deadline must be a datetime or milliseconds since 1970, not {type(deadline).__name__}")
-    if not 0 <= deadline < 2**64:
-        raise InvalidValue("a deadline must be between 0 and 2**64 milliseconds since 1970")
-    return deadline
+def milliseconds(time: datetime | int, what: str) -> int:
+    """A time as milliseconds since 1970. `what` names it in errors."""
+    if isinstance(time, datetime):
+        if time.utcoffset() is None:
+            raise InvalidValue(f"{what} needs a time zone, as in datetime.now(UTC)")
+        time = (time - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
+    if type(time) is not int:
+        raise InvalidType(f"{what} must be a datetime or milliseconds since 1970, not {type(time).__name__}")
+    if not 0 <= time < 2**64:
+        raise InvalidValue(f"{what} must be between 0 and 2**64 milliseconds since 1970")
+    return time

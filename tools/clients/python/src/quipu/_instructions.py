@@ -1,7 +1,8 @@
 """Asset instructions as operations, their guards, and what a receipt proves about them. Nothing here needs a node.
 
 An instruction has its amount in the smallest unit, and the same bytes could be put into an ordinary namespace. Two
-`require` operations, the guards, therefore state the namespace's policy and the asset's definition.
+`require` operations, the guards, therefore state the namespace's policy and the asset's definition. If the asset has
+been taken over, a third guard states its current issuer.
 """
 
 import os
@@ -25,8 +26,20 @@ def asset_key(asset: str) -> bytes:
     return bytes(verify.encode(verify.RecordKey, ("asset", asset)))
 
 
-def guards(namespace: str, asset: str, definition: bytes) -> list[Operation]:
-    return [_policy_guard(namespace), quipu.require(asset_key(asset), {"value": definition}, f"{namespace}.balance")]
+def issuer_key(asset: str) -> bytes:
+    """The key of the current issuer. It is absent until the asset is taken over."""
+    return bytes(verify.encode(verify.RecordKey, ("issuer", asset)))
+
+
+def guards(namespace: str, asset: str, definition: Any, later_issuer: Account | None) -> list[Operation]:
+    value = verify.encode(verify.Definition, definition)
+    required = quipu.require(asset_key(asset), {"value": value}, f"{namespace}.balance")
+    issuer = [issuer_guard(namespace, asset, later_issuer)] if later_issuer else []
+    return [_policy_guard(namespace), required, *issuer]
+
+
+def issuer_guard(namespace: str, asset: str, issuer: Account) -> Operation:
+    return quipu.require(issuer_key(asset), {"value": verify.encode(verify.Account, issuer)}, f"{namespace}.balance")
 
 
 def _policy_guard(namespace: str) -> Operation:
@@ -35,13 +48,16 @@ def _policy_guard(namespace: str) -> Operation:
 
 def combine(*parts: Operations) -> list[Operation]:
     """Joins operations, and lists of them, into one transaction. Each guard comes once, at the end, so that a refusal
-    names the instruction that caused it."""
+    names the instruction that caused it. A take-over changes the issuer, so its asset gets no issuer guard."""
     operations: list[Operation] = quipu._flattened(parts)
+    puts = decode_puts(operations)
+    for takeover in (put for put in puts if put.kind == "takeover"):
+        operations = [operation for operation in operations if not guarded_issuer([operation], takeover)]
     found = [
         guard
-        for put in decode_puts(operations)
+        for put in {(put.namespace, put.asset): put for put in puts}.values()
         if (definition := _guarded_definition(operations, put)) is not None
-        for guard in guards(put.namespace, put.asset, verify.encode(verify.Definition, definition))
+        for guard in guards(put.namespace, put.asset, definition, guarded_issuer(operations, put))
     ]
     found = list(dict.fromkeys(found))
     return [operation for operation in operations if operation not in found] + found
@@ -59,8 +75,19 @@ class InstructionPut(NamedTuple):
 
     def payment(self) -> tuple[Account | None, Account | None, int | None]:
         """The payer, the payee and the amount, as far as the action has them."""
+        if self.kind == "takeover":
+            return self.content.to, self.content.from_, self.content.issued
         fields = getattr(self.content, "payment", self.content)
         return getattr(fields, "payer", None), getattr(fields, "payee", None), getattr(fields, "amount", None)
+
+    def subject(self) -> Any:
+        """The one account of an action that moves no money."""
+        if self.kind in ("open", "close", "nominate"):
+            return self.content
+        return self.content.issuer if self.kind == "define" else getattr(self.content, "account", None)
+
+    def needs_level_4(self) -> bool:
+        return self.kind not in verify.LEVEL_1_ACTIONS
 
 
 def decode_puts(operations: Sequence[Operation]) -> list[InstructionPut]:
@@ -68,8 +95,14 @@ def decode_puts(operations: Sequence[Operation]) -> list[InstructionPut]:
     for index, (kind, (namespace, key, *rest)) in enumerate(operations):
         if kind == "put" and (id := _decoded(verify.InstructionId, key)):
             if instruction := _decoded(verify.Instruction, rest[0]):
-                puts.append(InstructionPut(index, namespace, id, instruction.asset, *instruction.action))
+                action, content = instruction.action
+                puts.append(InstructionPut(index, namespace, id, instruction.asset, kind_name(action), content))
     return puts
+
+
+def kind_name(action: str) -> str:
+    """The HTTP API's name for one of the verifier's actions."""
+    return "takeover" if action == "take_over" else action
 
 
 def _decoded(kind: Any, data: bytes) -> Any:
@@ -83,11 +116,20 @@ def _guarded_definition(operations: Sequence[Operation], put: InstructionPut) ->
     """The asset's definition, if the transaction has both guards."""
     if _policy_guard(put.namespace) not in operations:
         return None
-    record = f"{put.namespace}.balance", asset_key(put.asset)
+    return _required(operations, (f"{put.namespace}.balance", asset_key(put.asset)), verify.Definition)
+
+
+def guarded_issuer(operations: Sequence[Operation], put: InstructionPut) -> Any:
+    """The account of the first issuer guard for the asset of `put`, or None."""
+    return _required(operations, (f"{put.namespace}.balance", issuer_key(put.asset)), verify.Account)
+
+
+def _required(operations: Sequence[Operation], record: tuple[str, bytes], encoding: Any) -> Any:
+    """The first value that is required of a namespace and key, and that decodes."""
     for kind, (namespace, key, *rest) in operations:
         if kind == "require" and (namespace, key) == record and rest[0][0] == "value":
-            if definition := _decoded(verify.Definition, rest[0][1]):
-                return definition
+            if value := _decoded(encoding, rest[0][1]):
+                return value
     return None
 
 
@@ -95,20 +137,25 @@ def instructions_in(operations: Sequence[Operation]) -> list[Instruction]:
     """The puts that decode as instructions. This says what they ask for, not that they took effect.
 
     Without both guards, `amount`, `decimals` and `issuer` are None: the put may be ordinary data."""
-    return [_describe(put, _guarded_definition(operations, put)) for put in decode_puts(operations)]
+    conditions = [operation for operation in operations if operation[0] == "require"]
+    return [_describe(put, conditions) for put in decode_puts(operations)]
 
 
-def _describe(put: InstructionPut, definition: Any) -> Instruction:
+def is_payment(instruction: Instruction) -> bool:
+    return instruction["kind"] in ("transfer", "post", "order", "refund", "takeover") and bool(instruction["units"])
+
+
+def _describe(put: InstructionPut, conditions: list[Operation]) -> Instruction:
     payer, payee, units = put.payment()
-    is_define = put.kind == "define"
-    account = put.content.issuer if is_define else put.content if put.kind == "open" else None
-    cap = put.content.cap if is_define else None
+    account, definition = put.subject(), _guarded_definition(conditions, put)
+    issuer = put.content.from_ if put.kind == "takeover" else guarded_issuer(conditions, put)
+    cap = put.content.cap if put.kind == "define" else None
     described: Instruction = {
         "operation": str(put.operation),
         "namespace": put.namespace,
         "owner": owner_text(put.id.owner),
         "id": put.id.id,
-        "kind": put.kind,
+        "kind": "unfreeze" if put.kind == "freeze" and put.content.status is None else put.kind,
         "asset": put.asset,
         "account": None if account is None else account_text(account),
         "from": None if payer is None else account_text(payer),
@@ -118,16 +165,22 @@ def _describe(put: InstructionPut, definition: Any) -> Instruction:
         "deadline": str(put.content.deadline) if put.kind == "hold" else None,
         "hold": getattr(put.content, "hold", None),
         "decimals": str(definition.decimals) if definition else None,
-        "issuer": account_text(definition.issuer) if definition else None,
+        "issuer": account_text(issuer or definition.issuer) if definition else None,
         "cap": None if cap is None else format_amount(cap, put.content.decimals),
         "text": "",
     }
+    if put.kind in ("freeze", "close"):
+        described["status"] = "closed" if put.kind == "close" else put.content.status or "active"
+    if put.kind == "refund":
+        owner, described["original"] = put.content.original
+        described["original_owner"] = owner_text(owner)
     described["text"] = _words(put, described)
     return described
 
 
 def _words(put: InstructionPut, fields: Instruction) -> str:
-    amount = fields["amount"] or f"{fields['units']} of the smallest unit of"
+    units = int(fields["units"] or 0)
+    amount = format_amount(units, int(fields["decimals"])) if fields["decimals"] else f"{units} of the smallest unit of"
     names = put.asset, fields["account"], fields["from"], fields["to"], fields["hold"], fields["id"], fields["issuer"]
     asset, account, payer, payee, hold, own_id, issuer = (verify.name_text(name or "") for name in names)
     route = f"{asset} from {payer} to {payee}"
@@ -143,6 +196,21 @@ def _words(put: InstructionPut, fields: Instruction) -> str:
             action = f"hold of {amount} {route}, not yet paid"
         case "post":
             action = f"payment of {amount} {route} out of the hold {hold}"
+        case "freeze":
+            changes = {"frozen": "freezing of", "debits_frozen": "freezing of debits from", "active": "unfreezing of"}
+            action = f"{changes[fields['status']]} the account {account} in {asset}"
+        case "order":
+            action = f"payment of {amount} {route}, ordered by the issuer"
+        case "close":
+            action = f"closing of the account {account} in {asset}"
+        case "refund":
+            action = f"refund of {amount} {route} for the payment {verify.name_text(fields['original'])}"
+        case "nominate" if put.content is None:
+            action = f"withdrawal of the nomination of an issuer of {asset}"
+        case "nominate":
+            action = f"nomination of {account} as the issuer of {asset}"
+        case "takeover":
+            action = f"change of the issuer from {payee} to {payer}, with {amount} {asset} issued"
         case _:
             action = f"release of the hold {hold} in {route}, without payment"
     unguarded = "; the transaction does not show that this namespace enforces assets"
@@ -156,7 +224,7 @@ class ProvenPayments(NamedTuple):
     id: str
     height: int
     applied: bool
-    payments: list[Instruction]  # the transfers and posts that are proven to have paid
+    payments: list[Instruction]  # the transfers, posts, orders, refunds and take-overs that are proven to have paid
     instructions: list[Instruction]  # all that the transaction asked for, proven or not
 
     def __str__(self) -> str:
@@ -179,5 +247,5 @@ def verify_payments(
     applied = proven.outcome[0] == "applied"
     instructions = instructions_in(proven.transaction.body.operations)
     effective = [found for found in instructions if applied and found["issuer"]]
-    payments = [found for found in effective if found["kind"] in ("transfer", "post")]
+    payments = [found for found in effective if is_payment(found)]
     return ProvenPayments(proven.transaction.id.hex(), proven.place[0], applied, payments, instructions)

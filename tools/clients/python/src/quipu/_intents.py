@@ -10,6 +10,7 @@ from typing import Any
 
 import quipu
 from quipu import verify
+from quipu._instructions import decode_puts
 from quipu.policies import read_governance
 from quipu.responses import Data, Operation, Result
 
@@ -236,6 +237,12 @@ class IntentRun:
 def _lock_keys(client: quipu.Client, operations: list[Operation]) -> list[str]:
     """The keys in the system namespace of the locks that a leg takes, in order."""
     policies = read_governance(client).policies
+    for put in decode_puts(operations):
+        if policies.get(put.namespace) == "assets" and put.needs_level_4():
+            raise quipu.InvalidValue(
+                f"the action {put.kind} in namespace {put.namespace} cannot be part of an intent; submit it in a "
+                "transaction on its own ledger"
+            )
     keys = set()
     for _, (namespace, key, *_) in operations:
         if namespace == _SYSTEM or policies.get(namespace.removesuffix(".balance")) == "assets":

@@ -3,12 +3,16 @@
 from typing import Any, Literal, TypedDict, Unpack
 
 import quipu
-from quipu._instructions import Operations, combine, decode_puts
+from quipu._asset_state import AssetReader
+from quipu._instructions import Operations, combine, decode_puts, guarded_issuer, issuer_guard
 from quipu._owners import Owner, explicit_text, segment
-from quipu.responses import Applied, Operation
+from quipu.responses import Applied, Operation, Result
 
 # The id may have paid exactly this, in a transaction with other writes, so the advice is not simply to change it.
 _ID_USED = "the owner has already used this id; look up its instruction, because a new id could pay twice"
+_NEEDS_LEVEL_4 = "this action needs protocol level 4; ask the administrators to run `quipu network upgrade`"
+# How often one call renews an issuer guard. Each renewal follows a take-over.
+_MOST_RENEWALS = 4
 
 
 class Options(TypedDict, total=False):
@@ -29,8 +33,11 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
         raise quipu.InvalidValue('wait must be "committed" or "certified"; use Client.submit to not wait')
     operations = combine(*parts)
     try:
-        result = client.submit(operations, **options)
+        result = _submit_with_current_issuers(client, operations, options)
     except quipu.Failed as failed:
+        if failed.detail == "malformed" and failed.operation:
+            if any(put.needs_level_4() for put in decode_puts([failed.operation])):
+                raise _explained(failed, _NEEDS_LEVEL_4, operations) from None
         # Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
         if failed.result["reason"] == "requirement_failed" and (earlier := _find_earlier(client, operations)):
             if options.get("wait") == "certified":
@@ -42,10 +49,35 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
                 return earlier
         elif failed.detail != "id_used":
             raise
-        result = failed.result.copy()
-        result["detail_message"] = _ID_USED
-        raise quipu.Failed(result, operations) from None
+        raise _explained(failed, _ID_USED, operations) from None
     return {"id": result["id"], "height": result["height"], "position": result["position"], "repeated": False}
+
+
+def _submit_with_current_issuers(client: quipu.Client, operations: list[Operation], options: Options) -> Result:
+    """Submits, and signs again if an issuer guard is outdated. That needs no proof of the failure, because the
+    instructions keep their ids."""
+    for _ in range(_MOST_RENEWALS):
+        try:
+            return client.submit(operations, **options)
+        except quipu.Failed as failed:
+            cause = [failed.operation] if failed.operation else []
+            if not (puts := [put for put in decode_puts(operations) if guarded_issuer(cause, put)]):
+                raise
+            namespace, name, former = puts[0].namespace, puts[0].asset, guarded_issuer(cause, puts[0])
+            asset = AssetReader(client, namespace, name).current()
+            if asset is None or asset.later_issuer in (None, former):
+                raise
+            # With a new guard, an issue would spend the former issuer's own money.
+            if any(put.kind == "transfer" and put.content.payer == former for put in puts):
+                raise _explained(failed, "the payer is no longer the asset's issuer", operations) from None
+            operations = [issuer_guard(namespace, name, asset.issuer) if old in cause else old for old in operations]
+    return client.submit(operations, **options)
+
+
+def _explained(failed: quipu.Failed, message: str, operations: list[Operation]) -> quipu.Failed:
+    result = failed.result.copy()
+    result["detail_message"] = message
+    return quipu.Failed(result, operations)
 
 
 def read_instruction(client: quipu.Client, namespace: str, owner: Owner, id: str) -> Any:

@@ -1,4 +1,4 @@
-"""Assets: accounts that only their owners can debit, in a namespace with the policy `assets`.
+"""Assets: accounts and payments in a namespace with the policy `assets`.
 
     euro = Asset(client, "cash", "EUR")
     euro.transfer("12.50", payee="bob", id="invoice-17")
@@ -11,12 +11,13 @@ in whole units of the asset, as `str`, `Decimal` or `int`, and are returned as d
 import os
 from collections.abc import Generator, Iterator
 from datetime import datetime
+from itertools import takewhile
 from typing import Any, NamedTuple, Unpack
 
 import quipu
 from quipu import verify
 from quipu._amounts import Amount, format_amount, parse_amount
-from quipu._asset_operations import AssetOperations, UnknownRecord
+from quipu._asset_operations import AssetOperations, UnknownRecord, milliseconds
 from quipu._instructions import (
     ASSETS_POLICY,
     SYSTEM_NAMESPACE,
@@ -25,6 +26,8 @@ from quipu._instructions import (
     combine,
     decode_puts,
     instructions_in,
+    is_payment,
+    issuer_key,
     verify_payments,
 )
 from quipu._owners import Directory, account_text, checked_name, explicit_text, segment
@@ -57,6 +60,7 @@ __all__ = [
 ]
 
 _LAST_POSITION = 2**32 - 1
+_TAKEOVER_ATTEMPTS = 5
 
 
 class ProvenBalance(NamedTuple):
@@ -64,10 +68,10 @@ class ProvenBalance(NamedTuple):
 
     available: str | None
     held: str | None
-    issuer: str
+    issuer: str  # at that height
     height: int
     time: int | None  # as in `quipu.ProvenValue`
-    proofs: list[bytes]  # of the policy, the definition and the account, for `quipu proof verify`
+    proofs: list[bytes]  # of the policy, the definition, the account and any later issuer, for `quipu proof verify`
     account: str  # the one that was proven: a member as `NAME`, and an organisation as `organisation:NAME`
 
 
@@ -106,7 +110,7 @@ class Asset:
         return submit(self.client, self.operations.open(account, id=id), **options)
 
     def issue(self, amount: Amount, *, payee: str, id: str, **options: Unpack[Options]) -> Applied:
-        """Pays from the issuer's account, which may be negative."""
+        """Pays from the current issuer's account, which may be negative."""
         return submit(self.client, self.operations.issue(amount, payee=payee, id=id), **options)
 
     def transfer(
@@ -137,27 +141,93 @@ class Asset:
         return submit(self.client, self.operations.post(hold, payer=payer, amount=amount, id=id), **options)
 
     def void(self, hold: str, *, payer: str, id: str | None = None, **options: Unpack[Options]) -> Applied:
-        """Releases a hold. Before its deadline, only the payee's owner can."""
+        """Releases a hold. Before its deadline, only the payee's owner can, or the issuer if the payer is frozen."""
         return submit(self.client, self.operations.void(hold, payer=payer, id=id), **options)
 
+    def refund(
+        self, payment: str, *, owner: str, id: str, amount: Amount | None = None, **options: Unpack[Options]
+    ) -> Applied:
+        """Pays back `amount` of a transfer or a post, or all that has not been refunded. Only its payee's owner can.
+
+        `payment` and `owner` are its id and the owner of that id, as in a statement: the payer's for a transfer, and
+        the payee's for a post. `id` is that of the refund."""
+        return submit(self.client, self.operations.refund(payment, owner=owner, id=id, amount=amount), **options)
+
+    def close(self, account: str | None = None, *, id: str | None = None, **options: Unpack[Options]) -> Applied:
+        """Closes an empty account permanently. Only its owner can."""
+        return submit(self.client, self.operations.close(account, id=id), **options)
+
+    def freeze(
+        self, account: str, *, debits_only: bool = False, id: str | None = None, **options: Unpack[Options]
+    ) -> Applied:
+        """Stops payments from an account, and also those to it unless `debits_only` is set. Only the issuer can, and
+        only in a namespace with controls."""
+        return submit(self.client, self.operations.freeze(account, debits_only=debits_only, id=id), **options)
+
+    def unfreeze(self, account: str, *, id: str | None = None, **options: Unpack[Options]) -> Applied:
+        """Makes a frozen account active again."""
+        return submit(self.client, self.operations.unfreeze(account, id=id), **options)
+
+    def force_transfer(self, amount: Amount, *, payer: str, payee: str, id: str, **options: Unpack[Options]) -> Applied:
+        """Pays from a frozen account. Only the issuer can, and `id` is among its ids. `memo` must state the reason."""
+        if not options.get("memo"):
+            raise quipu.InvalidValue("a forced transfer needs a reason; pass it as memo")
+        return submit(self.client, self.operations.force_transfer(amount, payer=payer, payee=payee, id=id), **options)
+
+    def set_issuer(self, account: str | None, *, id: str | None = None, **options: Unpack[Options]) -> Applied:
+        """Nominates the next issuer, or withdraws the nomination if `account` is None. Only the issuer can."""
+        return submit(self.client, self.operations.set_issuer(account, id=id), **options)
+
+    def accept_issuer(
+        self, account: str | None = None, *, id: str | None = None, **options: Unpack[Options]
+    ) -> Applied:
+        """Makes the nominated account the issuer, and debits it by the amount issued. Only its owner can."""
+        for _ in range(_TAKEOVER_ATTEMPTS - 1):
+            try:
+                return submit(self.client, self.operations.accept_issuer(account, id=id), **options)
+            except quipu.Failed as failed:
+                # Any payment from or to the issuer outdates the amount that was read.
+                if failed.detail != "issuer_mismatch":
+                    raise
+        return submit(self.client, self.operations.accept_issuer(account, id=id), **options)
+
     def definition(self, at: int | str | None = None) -> AssetRecord | None:
-        """The issuer, the decimal places, the cap and the amount issued. None if the asset is not defined."""
+        """The current issuer, the decimal places, the cap and the amount issued. None if the asset is not defined."""
         record: AssetRecord | None = self.client.find(self._path, at=quipu._checked_height(at, "at"))
         return record
 
     def balance(self, account: str, at: int | str | None = None) -> AccountRecord | None:
-        """An account, now or after the block `at`. None if it is not open."""
+        """An account's balance and status, now or after the block `at`. None if it was never opened."""
         path = self._account_path(account)
         record: AccountRecord | None = self.client.find(path, at=quipu._checked_height(at, "at"))
         return record
 
     def statement(
-        self, account: str, at: int | str | None = None, *, after: int | str | None = None
+        self,
+        account: str,
+        at: int | str | None = None,
+        *,
+        after: int | str | None = None,
+        since: datetime | int | None = None,
+        until: datetime | int | None = None,
+        reverse: bool = False,
     ) -> Iterator[Posting]:
-        """An account's postings up to one height, oldest first, or only those of the blocks after the height `after`.
-        Raises `quipu.Refused` if it is not open."""
+        """An account's postings up to one height, oldest first unless `reverse` is set. Raises `quipu.Refused` if it
+        was never opened.
+
+        `after` selects the blocks after that height. `since` (inclusive) and `until` (exclusive) are datetimes, or
+        milliseconds since 1970."""
         start = None if quipu._checked_height(after, "after") is None else f"{after}.{_LAST_POSITION}"
-        return _pages(self.client, f"{self._account_path(account)}/statement", "postings", at, after=start)
+        times = {"since": since, "until": until}
+        period = {name: milliseconds(time, name) for name, time in times.items() if time is not None}
+        path = f"{self._account_path(account)}/statement"
+        if not quipu._checked_flag(reverse, "reverse"):
+            return _pages(self.client, path, "postings", at, after=start, **period)
+        if after is not None and not str(after).isdecimal():
+            raise quipu.InvalidValue("after must be a height, such as 7")
+        # In reverse, the node's `after` would select the older blocks.
+        postings = _pages(self.client, path, "postings", at, reverse="true", **period)
+        return takewhile(lambda posting: int(posting["version"]["height"]) > int(after or 0), postings)
 
     def accounts(self, owner: str | None = None, at: int | str | None = None) -> Iterator[AccountRecord]:
         """All accounts, or those of one owner, at one height."""
@@ -178,7 +248,7 @@ class Asset:
     def payments(
         self, payee: str | None = None, since: int | str | None = None
     ) -> Generator[tuple[Instruction, TransactionRecord]]:
-        """Follows the applied transfers and posts, all or those to one account, each with its transaction. Like
+        """Follows the applied payments of any kind, all or those to one account, each with its transaction. Like
         `Client.watch`, it starts at the block `since`, or at the next block after the first item is requested."""
         account = None if payee is None else self._directory.account(payee)
         named = None if account is None else explicit_text(account)
@@ -186,12 +256,12 @@ class Asset:
             if event[0] != "transaction" or event[1]["status"] != "applied":
                 continue
             for found in event[1].get("instructions", []):
-                if (found["namespace"], found["asset"]) != (self.namespace, self.name):
+                if (found["namespace"], found["asset"]) != (self.namespace, self.name) or not is_payment(found):
                     continue
                 # The text of an account depends on the membership at its block, so the bytes are compared.
                 put = event[1]["operations"][int(found["operation"])]
                 [decoded] = decode_puts([quipu.put(put["key"], put["value"])])
-                if decoded.kind in ("transfer", "post") and account in (None, decoded.payment()[1]):
+                if account in (None, decoded.payment()[1]):
                     yield found, event[1]
 
     def proven_balance(
@@ -203,8 +273,8 @@ class Asset:
         max_age: float | None = None,
         trust: tuple[int | str, str] | None = None,
     ) -> ProvenBalance:
-        """Fetches and verifies proofs of a balance, of the asset's definition and of the namespace's policy. Raises
-        `quipu.Wrong` if they do not prove it. The options are those of `quipu.verify_proof`.
+        """Fetches and verifies proofs of a balance, of the asset's definition and issuer, and of the namespace's
+        policy. Raises `quipu.Wrong` if they do not prove it. The options are those of `quipu.verify_proof`.
 
         The node says whether a bare name is a member or an organisation. Give the prefix, or check `account`."""
         proofs: list[bytes] = []
@@ -223,11 +293,17 @@ class Asset:
             raise quipu.Wrong(f"the namespace {self.namespace} does not have the policy assets")
         if asset.value is None:
             raise quipu.Wrong(f"the asset {self.name!r} is not defined")
+        # The definition has only the first issuer.
+        later = prove(f"{self.namespace}.balance", issuer_key(self.name), balance.height)
         # Before the policy, the companion was an ordinary namespace, whose writers could put anything.
         since = int(policy.version["height"])
-        if any(found.version and int(found.version["height"]) <= since for found in (asset, balance)):
+        if any(found.version and int(found.version["height"]) <= since for found in (asset, balance, later)):
             raise quipu.Wrong("it shows a record that was written before the namespace had its policy")
         issuer, decimals, _ = verify.decode(verify.Definition, quipu.as_bytes(asset.value))
+        if later.value is None:
+            proofs.pop()
+        else:
+            issuer = verify.decode(verify.Account, quipu.as_bytes(later.value))
         available = held = None
         if balance.value is not None:
             record = verify.decode(verify.Balance, quipu.as_bytes(balance.value))

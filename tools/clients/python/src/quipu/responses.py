@@ -85,6 +85,8 @@ class Change(TypedDict):
 
 
 Policy: TypeAlias = Literal["write-once", "owned", "assets"]
+AccountStatus: TypeAlias = Literal["active", "debits_frozen", "frozen", "closed"]
+_PostingKind: TypeAlias = Literal["transfer", "hold", "post", "void", "order", "refund", "takeover"]
 
 # `from` is a keyword, so a class cannot declare it.
 _Parties = TypedDict("_Parties", {"from": str | None, "to": str | None})
@@ -95,9 +97,9 @@ class _InstructionFields(_Parties):
     namespace: str
     owner: str
     id: str
-    kind: Literal["define", "open", "transfer", "hold", "post", "void"]
+    kind: _PostingKind | Literal["define", "open", "freeze", "unfreeze", "close", "nominate"]
     asset: str
-    account: str | None  # the account that is opened, or the issuer's in a `define`
+    account: str | None  # the one that is opened, frozen, unfrozen, closed or nominated, or the issuer's in a `define`
     amount: str | None  # None if the decimal places are unknown
     units: str | None  # the amount in the smallest unit
     deadline: str | None
@@ -106,10 +108,15 @@ class _InstructionFields(_Parties):
     issuer: str | None
     cap: str | None
     text: str  # in words, with control characters escaped
+    status: NotRequired[AccountStatus]  # the one that a `freeze`, an `unfreeze` or a `close` gives the account
+    original: NotRequired[str]  # the id of the payment that a `refund` pays back
+    original_owner: NotRequired[str]
 
 
 class Instruction(_InstructionFields):
-    """What a put asks of an asset. It has `from` and `to`, and a field that does not apply to its `kind` is None."""
+    """What a put asks of an asset. A field that does not apply to its `kind` is None or absent.
+
+    `from` is the payer and `to` the payee. In a `takeover`, the new issuer pays the amount issued to the old one."""
 
     operation: str
 
@@ -121,6 +128,8 @@ class StoredInstruction(_InstructionFields):
     version: Version
     transaction: str | None
     time: str | None
+    memo: NotRequired[Data | None]  # as in `Posting`, and also None if the node has pruned the block
+    refunded: NotRequired[str | None]  # the sum of the refunds of a transfer or a post
 
 
 class Applied(TypedDict):
@@ -136,10 +145,12 @@ class AssetRecord(TypedDict):
     namespace: str
     asset: str
     decimals: str
-    issuer: str
+    issuer: str  # the current one
     cap: str | None
     issued: str
     version: Version
+    nominee: NotRequired[str | None]  # the account that may take over as the issuer
+    controls: NotRequired[bool]  # whether the issuer may freeze accounts and force transfers
 
 
 class AccountRecord(TypedDict):
@@ -151,6 +162,7 @@ class AccountRecord(TypedDict):
     available: str
     held: str
     version: Version
+    status: NotRequired[AccountStatus]
 
 
 class Hold(_HoldParties):
@@ -172,7 +184,7 @@ class Posting(TypedDict):
     version: Version
     owner: str
     id: str
-    kind: Literal["transfer", "hold", "post", "void"]
+    kind: _PostingKind
     counterparty: str
     hold: str | None
     amount: str
@@ -180,6 +192,9 @@ class Posting(TypedDict):
     available: str
     held: str
     balance: str
+    memo: NotRequired[Data | None]  # of the transaction; None if that is empty, and for a payment in an intent
+    original: NotRequired[str | None]  # the id of the payment that a `refund` pays back
+    original_owner: NotRequired[str | None]
 
 
 class _PolicyFields(TypedDict, total=False):
