@@ -22,13 +22,22 @@ export function amountTable(columns, rows, empty) {
   const element = table(columns, rows, empty, "labelled");
   for (const cell of element.querySelectorAll("td")) {
     cell.dataset.label = columns[cell.cellIndex][0];
-    cell.replaceChildren(el("span", {}, [...cell.childNodes]));
+    if (cell.hasChildNodes()) cell.replaceChildren(el("span", {}, [...cell.childNodes]));
   }
   return element;
 }
 
 /** @type {(asset: Asset) => HTMLElement} */
 export const capView = ({ cap }) => (cap === null ? el("span", { class: "quiet" }, "none") : amountView(cap));
+
+/** @type {(status?: string) => HTMLElement} */
+export const statusView = (status = "active") => el("span", { class: `status ${status}` }, status.replace("_", " "));
+
+/** @type {(account: Account) => unknown[]} */
+function accountName(account) {
+  const { status = "active" } = account;
+  return [accountLink(account, account.account), status !== "active" && [" ", statusView(status)]];
+}
 
 /** @type {(assets: Asset[], empty: string) => HTMLElement} */
 export function assetTable(assets, empty) {
@@ -49,7 +58,7 @@ export function assetTable(assets, empty) {
  */
 export function accountTable(accounts, { issuer }, empty) {
   const rows = accounts.map((one) => [
-    [accountLink(one, one.account), one.account === issuer && el("span", { class: "quiet" }, " (issuer)")],
+    [...accountName(one), one.account === issuer && el("span", { class: "quiet" }, " (issuer)")],
     amountView(one.available),
     amountView(one.held),
   ]);
@@ -62,7 +71,7 @@ export function accountTable(accounts, { issuer }, empty) {
  */
 export function foundAccounts({ accounts, more }) {
   const rows = accounts.map((one) => [
-    accountLink(one, one.account),
+    accountName(one),
     [assetLink(one), el("span", { class: "quiet" }, ` (${one.namespace})`)],
     amountView(one.available),
     amountView(one.held),

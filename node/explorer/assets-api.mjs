@@ -5,8 +5,18 @@ import { Refused, get } from "./api.js";
 /**
  * The records of the HTTP API. Amounts are decimal strings of up to 38 digits, and must never become numbers.
  * @typedef {{namespace: string, asset: string}} AssetName
- * @typedef {AssetName & {decimals: string, issuer: string, cap: string | null, issued: string}} Asset
- * @typedef {AssetName & {account: string, owner: string, available: string, held: string}} Account
+ * @typedef {AssetName & {
+ *   decimals: string, issuer: string, cap: string | null, issued: string, issuer_record?: string | null,
+ * }} Asset
+ * @typedef {AssetName & {
+ *   account: string, owner: string, available: string, held: string, record_key: string, status?: string,
+ * }} Account
+ * @typedef {{
+ *   time: string, transaction: string, version: {height: string}, owner: string, id: string, kind: string,
+ *   counterparty: string, hold: string | null, amount: string, held_change: string, available: string, held: string,
+ *   balance: string, memo: import("./provenance.js").Bytes | null, original: string | null,
+ *   original_owner: string | null,
+ * }} Posting
  * @typedef {{id: string, from: string, to: string, amount: string, deadline: string, version: {height: string}}} Hold
  * @typedef {{level: string, policies: Map<string, string>, sharded: string[]}} Governance The policies are keyed by
  *   namespace.
@@ -29,6 +39,19 @@ export const segment = (name) => (name === "." || name === ".." ? `=${name}` : e
 
 /** @type {(asset: AssetName) => string} */
 export const assetRoute = ({ namespace, asset }) => `/v1/assets/${segment(namespace)}/${segment(asset)}`;
+
+/** @type {(account: AssetName & {account: string}) => string} */
+export const accountRoute = (account) => `${assetRoute(account)}/accounts/${segment(account.account)}`;
+
+/** @type {(instruction: {namespace: string, owner: string, id: string}) => string} */
+export const instructionRoute = ({ namespace, owner, id }) =>
+  `/v1/instructions/${[namespace, owner, id].map(segment).join("/")}`;
+
+/**
+ * Whether the node predates a parameter of the request, which can happen behind a proxy during a rolling upgrade.
+ * @type {(error: unknown) => boolean}
+ */
+export const isUnknownParameter = (error) => error instanceof Refused && error.message.includes("has no parameter");
 
 /** @type {(...parts: string[]) => string} */
 export const address = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`;

@@ -50,12 +50,17 @@ export async function showAsset(place, signal, ...parts) {
     readPage(`${route}/accounts`, "accounts", { after: accountsAfter }, signal),
     readPage(`${route}/holds`, "holds", { after: holdsAfter }, signal),
   ]);
+  const controls = asset.controls
+    ? "allowed: the issuer can freeze accounts and order transfers from them"
+    : "not allowed: the issuer cannot freeze accounts or order transfers";
   place(
     name,
     el("p", { class: "quiet over" }, "Asset in ", el("a", { href: address("assets", namespace) }, namespace)),
     el("h1", {}, data(name)),
     facts(
       ["Issuer", accountLink(asset, asset.issuer)],
+      ["Nominee", asset.nominee && [accountLink(asset, asset.nominee), " may take over as the issuer"]],
+      ["Controls", controls],
       ["Issued", amountView(asset.issued)],
       ["Cap", capView(asset)],
       ["Decimals", asset.decimals],

@@ -110,6 +110,16 @@ export function wholeTime(value) {
   return timeElement(at, isNaN(at) ? String(value) : at.toISOString().replace("T", " ").replace("Z", " UTC"));
 }
 
+/**
+ * To the second, for a column whose heading says UTC.
+ * @param {string} value
+ * @returns {HTMLElement}
+ */
+export function utcTime(value) {
+  const at = moment(value);
+  return timeElement(at, isNaN(at) ? value : at.toISOString().slice(0, -5).replace("T", " "));
+}
+
 function timeElement(at, text) {
   return isNaN(at) ? el("span", {}, text) : el("time", { datetime: at.toISOString(), title: at.toISOString() }, text);
 }

@@ -12,6 +12,7 @@ import { showHome } from "./home.js";
 import { showIntent, showLinks } from "./intents.mjs";
 import { showKey, showKeys } from "./keys.js";
 import { showMember, showMembers, showNodes } from "./members.js";
+import { showInstruction } from "./payment.mjs";
 import { search, showFound } from "./search.js";
 import { loadSharded } from "./shards.mjs";
 import { inDoubtNote } from "./steps.mjs";
@@ -27,6 +28,7 @@ const PAGES = {
   assets: showAssets,
   asset: showAsset,
   account: showAccount,
+  instruction: showInstruction,
   links: showLinks,
   intent: showIntent,
   members: showMembers,
@@ -41,6 +43,7 @@ const MENU = {
   key: "keys",
   asset: "assets",
   account: "assets",
+  instruction: "assets",
   intent: "links",
   member: "members",
 };

@@ -1,14 +1,16 @@
 /** A page of a key's history, and the comparison of any two of its versions. */
 
-import { get, to } from "./api.js";
+import { to } from "./api.js";
 import { differenceView } from "./difference.js";
 import { data, el, hash, number, plural, section, table, time } from "./dom.js";
+import { OLDEST, findVersion } from "./history-api.mjs";
 import { operationList, senderView, versionText } from "./provenance.js";
 
 /**
  * A history entry as the HTTP API gives it.
  * @typedef {import("./provenance.js").Sender & {
  *   id: string,
+ *   key: import("./provenance.js").Bytes,
  *   version: import("./provenance.js").Version,
  *   value: import("./compare.mjs").Value,
  *   time: string | null,
@@ -19,64 +21,55 @@ import { operationList, senderView, versionText } from "./provenance.js";
  */
 
 const COLUMNS = [["Version"], ["Value", "grow short preview"], ["Time"], ["Sender"], ["Transaction"], [""]];
-const MAX_POSITION = 2 ** 32 - 1;
+
+/** @type {(a: Entry, b: Entry) => number} */
+const byVersion = ({ version: a }, { version: b }) =>
+  Number(a.height) - Number(b.height) || Number(a.position) - Number(b.position);
 
 /**
- * One version of a key, which need not be on the current page. Undefined if the key has no such version.
+ * The sections "Difference" and "History". The address of a key's page ends in `/CURSOR/FROM/TO`: the history's cursor
+ * and the two versions to compare. Each may be empty. The default is the page's newest version and its predecessor.
  * @param {string} path `NAMESPACE/KEY`, percent-encoded.
- * @param {string} version `HEIGHT.POSITION`; it may come from the address bar.
- * @param {Entry[]} loaded Entries that need no request.
- * @param {AbortSignal} signal
- * @returns {Promise<Entry | undefined>}
- */
-export async function findVersion(path, version, loaded, signal) {
-  const isWanted = (/** @type {Entry} */ entry) => versionText(entry.version) === version;
-  const [, height, position] = version.match(/^([1-9]\d{0,14})\.(\d{1,9})$/) ?? [];
-  if (height === undefined || loaded.some(isWanted)) return loaded.find(isWanted);
-  const after = Number(position) > 0 ? `${height}.${Number(position) - 1}` : `${Number(height) - 1}.${MAX_POSITION}`;
-  return (await get(`/v1/history/${path}?limit=1&after=${after}`, signal)).entries.find(isWanted);
-}
-
-/**
- * The sections "Difference" and "History". The address of a key's page ends in `/AFTER/FROM/TO`: the history's cursor
- * and the two versions to compare. Each may be empty. The default is the last version on the page and its predecessor.
- * @param {string} path `NAMESPACE/KEY`, percent-encoded.
- * @param {{entries: Entry[], next: string | null}} page
+ * @param {import("./history-api.mjs").HistoryPage} page
  * @param {{after: string, from: string, until: string}} address
  * @param {AbortSignal} signal
  * @returns {Promise<(HTMLElement | false)[]>}
  */
-export async function historySections(path, { entries, next }, { after, from, until }, signal) {
-  // A cursor begins with the last version of the previous page, which is the predecessor of the first row.
-  const wanted = [after.split("-")[0], from, until];
-  const [previous, first, second] = await Promise.all(wanted.map((one) => findVersion(path, one, entries, signal)));
-  const sequence = previous ? [previous, ...entries] : entries;
+export async function historySections(path, { entries, chain, earlier, later }, { after, from, until }, signal) {
+  const [first, second] = await Promise.all([from, until].map((one) => findVersion(path, one, chain, signal)));
   const missing = [!first && from, !second && until].filter(Boolean);
-  const later = el("a", { rel: "next" }, "Later versions");
-  // The chosen version is carried along, so that it can be compared with one on any later page.
+  const targets = [
+    { label: "Newest", cursor: later && "" },
+    { label: "Later", cursor: later, rel: "prev" },
+    { label: "Earlier", cursor: earlier, rel: "next" },
+    { label: "Oldest", cursor: earlier && OLDEST },
+  ].filter(({ cursor }) => cursor !== null);
+  const links = el("p", { class: "pages" });
+  // The chosen version is carried along, so that it can be compared with one on any other page.
   const carry = (/** @type {string} */ version) => {
-    later.href = `#/key/${path}/${encodeURIComponent(next ?? "")}${version && `/${version}`}`;
+    const href = (/** @type {string | null} */ cursor) => `#/key/${path}/${cursor}${version && `/${version}`}`;
+    links.replaceChildren(...targets.map(({ label, cursor, rel }) => el("a", { href: href(cursor), rel }, label)));
   };
   carry(first ? from : "");
-  const choices = [...sequence, first, second].filter((entry) => entry !== undefined);
+  const choices = [...chain, first, second].filter((entry) => entry !== undefined);
   const comparison = new Comparison(choices, (older, newer) => {
     history.replaceState(null, "", `#/key/${path}/${after}/${older}/${newer}`);
     carry(older);
   });
   const canCompare = comparison.size > 1;
-  const newer = second ?? sequence.at(-1) ?? first;
-  if (canCompare && newer) comparison.show(first ?? sequence[sequence.indexOf(newer) - 1] ?? newer, newer);
-  const rows = entries.map((entry, index) => historyRow(entry, entries[index - 1] ?? previous, comparison));
+  const newer = second ?? chain[0] ?? first;
+  if (canCompare && newer) {
+    const pair = [first ?? (chain.includes(newer) ? chain[chain.indexOf(newer) + 1] : undefined) ?? newer, newer];
+    // A version that was carried here from a later page is the newer of the two.
+    if (!second) pair.sort(byVersion);
+    comparison.show(pair[0], pair[1]);
+  }
+  const rows = entries.map((entry, index) => historyRow(entry, chain[index + 1], comparison));
   return [
     missing.length > 0 && el("p", { class: "alarm" }, "This key has no version ", data(missing.join(" or ")), "."),
     canCompare && comparison.element,
-    section("History", table(COLUMNS, rows, "There are no later versions.", "stacked")),
-    el(
-      "p",
-      { class: "pages" },
-      after !== "" && el("a", { href: `#/key/${path}`, rel: "prev" }, "Oldest"),
-      next !== null && later,
-    ),
+    section("History", table(COLUMNS, rows, "There are no versions on this page.", "stacked")),
+    links,
   ];
 }
 
@@ -89,12 +82,13 @@ export async function historySections(path, { entries, next }, { after, from, un
 function historyRow(entry, previous, comparison) {
   const { id, version, value, operations, meaning } = entry;
   const count = Number(entry.operation_count);
+  const deleted = el("span", { class: "quiet" }, "deleted", meaning?.absence && `: ${meaning.absence}`);
   const label = `Difference between version ${versionText(version)} and the one before it`;
   const button = el("button", { type: "button", class: "small", "aria-label": label }, "diff");
   button.addEventListener("click", () => previous && comparison.choose(previous, entry));
   return [
     el("a", { href: to.block(version.height) }, `${number(version.height)}.${version.position}`),
-    value === null ? el("span", { class: "quiet" }, "deleted") : (meaning?.value ?? data(value, { longest: 160 })),
+    value === null ? deleted : (meaning?.value ?? data(value, { longest: 160 })),
     entry.time === null ? el("span", { class: "quiet" }, "pruned") : time(entry.time),
     senderView(entry),
     [
@@ -119,9 +113,7 @@ class Comparison {
    * @param {(from: string, to: string) => void} onChoice Called when the user has selected other versions.
    */
   constructor(entries, onChoice) {
-    const sorted = [...entries].sort(({ version: a }, { version: b }) => {
-      return Number(a.height) - Number(b.height) || Number(a.position) - Number(b.position);
-    });
+    const sorted = [...entries].sort(byVersion);
     this.#entries = new Map(sorted.map((entry) => [versionText(entry.version), entry]));
     this.size = this.#entries.size;
     this.#onChoice = onChoice;

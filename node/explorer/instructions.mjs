@@ -10,9 +10,10 @@ import { operationSummary } from "./provenance.js";
  * @typedef {import("./assets-api.mjs").AssetName} AssetName
  * @typedef {AssetName & {
  *   kind: string, account: string, from: string, to: string, amount: string | null, units: string, hold: string,
- *   deadline: string, decimals: string | null, issuer: string | null, cap: string | null,
+ *   deadline: string, decimals: string | null, issuer: string | null, cap: string | null, status?: string,
+ *   original?: string, original_owner?: string,
  * }} Instruction
- * @typedef {Instruction & {operation: string, id: string}} SentInstruction
+ * @typedef {Instruction & {operation: string, owner: string, id: string}} SentInstruction
  * @typedef {import("./provenance.js").Operation} Operation
  */
 
@@ -42,6 +43,10 @@ export const assetLink = ({ namespace, asset }) => el("a", { href: address("asse
 export const accountLink = ({ namespace, asset }, account) =>
   el("a", { href: address("account", namespace, asset, account) }, data(account));
 
+/** @type {(asset: AssetName, owner: string, id: string, label?: string) => HTMLElement} */
+export const instructionLink = ({ namespace }, owner, id, label) =>
+  el("a", { href: address("instruction", namespace, owner, id) }, label ?? data(id));
+
 /**
  * What an instruction asks for, such as "payment of 12.50 EUR from alice to bob". It does not say whether it happened.
  * @param {Instruction} instruction
@@ -53,6 +58,7 @@ export function instructionWords(instruction) {
   const parties = () => [" from ", accountLink(instruction, from), " to ", accountLink(instruction, to)];
   const sum = () => (amount === null ? [amountView(units), " of the smallest unit of "] : [amountView(amount), " "]);
   const payment = () => [...sum(), asset, ...parties()];
+  const subject = () => ["the account ", accountLink(instruction, account), " in ", asset];
   switch (kind) {
     case "define": {
       const limit = cap === null ? [] : [" and a cap of ", amountView(cap)];
@@ -60,7 +66,7 @@ export function instructionWords(instruction) {
       return ["definition of ", asset, ...terms, ", issuer ", accountLink(instruction, account)];
     }
     case "open":
-      return ["opening of the account ", accountLink(instruction, account), " in ", asset];
+      return ["opening of ", ...subject()];
     case "transfer":
       return [from === issuer ? "issue of " : "payment of ", ...payment()];
     case "hold":
@@ -69,6 +75,26 @@ export function instructionWords(instruction) {
       return ["payment of ", ...payment(), " out of the hold ", data(hold)];
     case "void":
       return ["release of the hold ", data(hold), " in ", asset, ...parties(), ", without payment"];
+    case "freeze":
+      return [instruction.status === "debits_frozen" ? "freezing of debits from " : "freezing of ", ...subject()];
+    case "unfreeze":
+      return ["unfreezing of ", ...subject()];
+    case "order":
+      return ["payment of ", ...payment(), ", ordered by the issuer"];
+    case "close":
+      return ["closing of ", ...subject()];
+    case "refund": {
+      const { original = "", original_owner: owner = "" } = instruction;
+      return ["refund of ", ...payment(), " for the payment ", instructionLink(instruction, owner, original)];
+    }
+    case "nominate":
+      if (!account) return ["withdrawal of the nomination of an issuer of ", asset];
+      return ["nomination of ", accountLink(instruction, account), " as the issuer of ", asset];
+    case "takeover": {
+      // The new issuer is the payer.
+      const issuers = [accountLink(instruction, to), " to ", accountLink(instruction, from)];
+      return ["change of the issuer from ", ...issuers, ", with ", ...(units ? sum() : ["no "]), asset, " issued"];
+    }
     default:
       return [`${kind} in `, asset];
   }
@@ -90,17 +116,6 @@ export function instructionView(instruction, status) {
     instructionWords(instruction),
     el("span", { class: "quiet" }, ` (${instruction.namespace})`),
   );
-}
-
-/**
- * The instructions of a transaction for its own page, with their ids.
- * @param {{instructions: SentInstruction[], status: string | null}} transaction
- * @returns {HTMLElement}
- */
-export function instructionDetails({ instructions, status }) {
-  const item = (/** @type {SentInstruction} */ instruction) =>
-    el("li", {}, instructionView(instruction, status), el("small", { class: "quiet" }, "Id ", data(instruction.id)));
-  return el("ul", { class: "instructions" }, instructions.map(item));
 }
 
 /**

@@ -2,7 +2,8 @@
 
 import { get, isDropped, network, to } from "./api.js";
 import { data, el, number, section, table, wholeTime } from "./dom.js";
-import { findVersion, historySections } from "./history.js";
+import { findVersion, readHistory } from "./history-api.mjs";
+import { historySections } from "./history.js";
 import { Interpreter } from "./meaning.mjs";
 import { ownerSection, policyNote } from "./policies.mjs";
 import { senderView, versionText } from "./provenance.js";
@@ -105,9 +106,7 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
   const [owners, { entry: now, inDoubt, isElsewhere }, page] = await Promise.all([
     ownerSection(interpreter, namespace, key, signal),
     readKey(namespace, key, signal),
-    isDropped(key)
-      ? { entries: [], next: null }
-      : get(`/v1/history/${path}?limit=100${after ? `&after=${after}` : ""}`, signal),
+    isDropped(key) ? { entries: [], chain: [] } : readHistory(path, after, signal),
   ]);
   const name = now?.key ?? page.entries[0]?.key ?? (isDropped(key) ? decodeURIComponent(key) : undefined);
   if (name === undefined && isElsewhere) {
@@ -127,12 +126,12 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
   }
   const current = { key: name, value: now?.value, version: now?.version };
   const operations = page.entries.flatMap((entry) => entry.operations ?? []);
-  await interpreter.explain([current, ...page.entries, ...operations], { namespace });
+  await interpreter.explain([current, ...page.chain, ...operations], { namespace });
   const { meaning } = current;
   const shown = plainKey(namespace, name);
   const absence = isElsewhere
     ? "This shard no longer serves the key. Its history here ends when it was moved."
-    : "No current value: the key was deleted.";
+    : `No current value: ${meaning.absence ?? "the key was deleted"}.`;
   const unreachable = ["A browser cannot request this key's history; ", el("code", {}, "quipu history"), " can."];
   const [written, sections] = isDropped(key)
     ? [undefined, section("History", el("p", { class: "quiet" }, unreachable))]

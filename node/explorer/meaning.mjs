@@ -1,13 +1,14 @@
 /** Puts the binary keys and values of assets namespaces and of companions into words. */
 
 import { find, get, network } from "./api.js";
-import { LOCAL, assetRoute, governance } from "./assets-api.mjs";
+import { statusView } from "./asset-tables.mjs";
+import { LOCAL, assetRoute, governance, instructionRoute } from "./assets-api.mjs";
 import { data, el } from "./dom.js";
-import { accountLink, amountView, instructionWords } from "./instructions.mjs";
+import { accountLink, amountView, assetLink, instructionLink, instructionWords } from "./instructions.mjs";
 import { decode, formatUnits, ownerText } from "./records.mjs";
 
 /**
- * @import {Asset, AssetName} from "./assets-api.mjs"
+ * @import {Asset} from "./assets-api.mjs"
  * @import {Account, Bytes, Fields} from "./records.mjs"
  * @import {Meaning} from "./provenance.js"
  */
@@ -16,6 +17,12 @@ import { decode, formatUnits, ownerText } from "./records.mjs";
 const COMPANIONS = new Map([
   ["owned", ".owner"],
   ["assets", ".balance"],
+]);
+
+/** What it means that a record of this kind was deleted. */
+const ABSENCES = new Map([
+  ["status", "the account is active"],
+  ["nominee", "there is no nominee"],
 ]);
 
 /** @type {(...parts: unknown[]) => HTMLElement} */
@@ -98,10 +105,7 @@ export class Interpreter {
 
   /** @type {(namespace: string, key: Bytes, value: Bytes | null) => Promise<Meaning>} */
   async #meaning(namespace, key, value) {
-    if (namespace === "quipu.system" && typeof key === "string" && key.startsWith("policy/")) {
-      const policy = ["write-once", "owned", "assets"].find((_, tag) => value === String.fromCharCode(tag));
-      return policy ? { value: words(`policy ${policy}`) } : {};
-    }
+    if (namespace === "quipu.system") return typeof key === "string" ? this.#systemMeaning(key, value) : {};
     const rule = this.ruleOf(namespace);
     if (rule?.policy === "owned" && namespace === rule.companion) {
       const owner = value === null ? undefined : decode("owner", value)?.owner;
@@ -114,7 +118,25 @@ export class Interpreter {
     return {
       key: this.#keyWords(name),
       value: fields ? await this.#valueWords(rule.base, { ...name, ...fields }) : undefined,
+      absence: ABSENCES.get(name.kind ?? ""),
+      isGuardKey: name.kind === "definition" || name.kind === "issuer",
     };
+  }
+
+  /** @type {(key: string, value: Bytes | null) => Meaning} */
+  #systemMeaning(key, value) {
+    const [, kind, name] = key.match(/^(\w+)\/(.*)$/) ?? [];
+    const powers = "freeze accounts and order transfers from them";
+    if (kind === "policy") {
+      const policy = ["write-once", "owned", "assets"].find((_, tag) => value === String.fromCharCode(tag));
+      return policy ? { value: words(`policy ${policy}`), isGuardKey: true } : {};
+    }
+    if (kind === "controls" && value === "" && this.#policies.get(name) === "assets") {
+      return { value: words(`issuers in ${name} may ${powers}`) };
+    }
+    const request = kind === "request" && value !== null && decode("controlsRequest", value);
+    if (!request) return {};
+    return { value: words("request to let issuers in ", data(request.namespace), ` ${powers}, for ever`) };
   }
 
   /** @type {(account: Account | undefined) => string} */
@@ -125,34 +147,54 @@ export class Interpreter {
 
   /** @type {(name: Fields) => HTMLElement} */
   #keyWords({ kind, asset, account, owner, id }) {
-    if (owner) return words(kind && "hold ", data(id), " of ", data(ownerText(owner, this.#membership)));
-    if (account) return words("account ", data(this.#accountText(account)), " in ", data(asset));
-    return words("asset ", data(asset));
+    const prefix = { openHold: "hold ", refunded: "refunds of ", status: "status of the " }[kind ?? ""];
+    if (owner) return words(prefix, data(id), " of ", data(ownerText(owner, this.#membership)));
+    if (account) return words(prefix, "account ", data(this.#accountText(account)), " in ", data(asset));
+    return words(kind === "definition" ? "asset " : `${kind} of `, data(asset));
+  }
+
+  /** @type {(namespace: string, fields: Fields) => Promise<HTMLElement | undefined>} */
+  async #refundedWords(namespace, { owner, id = "", units = "" }) {
+    const name = owner ? ownerText(owner, this.#membership) : "";
+    const payment = await this.#asset(instructionRoute({ namespace, owner: name, id }));
+    if (payment === null) return undefined;
+    const sum = [amountView(formatUnits(units, payment.decimals)), " ", assetLink(payment)];
+    return words(sum, " refunded in total for the payment ", instructionLink(payment, name, id));
   }
 
   /** @type {(namespace: string, fields: Fields) => Promise<HTMLElement | undefined>} */
   async #valueWords(namespace, fields) {
-    const { kind = "", asset = "", units = "", hold = "", deadline = "", cap, available, held } = fields;
+    const { kind = "", asset = "", units = "", hold = "", deadline = "", cap, available, held, status } = fields;
     const name = { namespace, asset };
-    const definition = kind === "define" ? null : await this.#definition(name);
+    const [account, from, to] = [fields.account, fields.from, fields.to].map((one) => this.#accountText(one));
+    if (kind === "status") return words(accountLink(name, account), ": ", statusView(status));
+    if (kind === "issuer" || kind === "nominee") return words(accountLink(name, account));
+    if (kind === "refunded") return this.#refundedWords(namespace, fields);
+    const definition = kind === "define" ? null : await this.#asset(assetRoute(name));
     const decimals = fields.decimals ?? definition?.decimals ?? null;
     const format = (/** @type {string | null | undefined} */ value) =>
       value && decimals !== null ? formatUnits(value, decimals) : null;
-    const [account, from, to] = [fields.account, fields.from, fields.to].map((one) => this.#accountText(one));
     if (kind === "balance") {
       const [free, reserved] = [format(available), format(held)];
       if (free === null || reserved === null) return undefined;
       return words(accountLink(name, account), ": ", amountView(free), " available, ", amountView(reserved), " held");
     }
-    const figures = { units, amount: format(units), cap: format(cap), decimals, issuer: definition?.issuer ?? null };
-    return words(instructionWords({ ...name, ...figures, kind, account, from, to, hold, deadline }));
+    // After a take-over, the current issuer does not tell which of the earlier transfers were issues.
+    const issuer = definition && !definition.issuer_record ? definition.issuer : null;
+    const figures = { units, amount: format(units), cap: format(cap), decimals, issuer };
+    const { original } = fields;
+    const owner = original?.owner && ownerText(original.owner, this.#membership);
+    const refund = { original: original?.id, original_owner: owner };
+    return words(instructionWords({ ...name, ...figures, ...refund, kind, account, from, to, hold, deadline, status }));
   }
 
-  /** @type {(name: AssetName) => Promise<Asset | null>} */
-  #definition(name) {
-    const route = `${assetRoute(name)}?${LOCAL}`;
-    const definition = this.#assets.get(route) ?? find(route, this.#signal);
-    this.#assets.set(route, definition);
-    return definition;
+  /**
+   * The route is that of an asset, or of an instruction, which also has its asset's name and decimal places.
+   * @type {(route: string) => Promise<Asset | null>}
+   */
+  #asset(route) {
+    const asset = this.#assets.get(route) ?? find(`${route}?${LOCAL}`, this.#signal);
+    this.#assets.set(route, asset);
+    return asset;
   }
 }

@@ -1,17 +1,14 @@
 /** What the pages of keys add in a namespace with a policy: its rule, and the owners of a key. */
 
-import { find, get, isDropped, to } from "./api.js";
+import { find, isDropped, to } from "./api.js";
 import { address } from "./assets-api.mjs";
 import { data, el, facts, hash, section, table, time } from "./dom.js";
+import { readHistory } from "./history-api.mjs";
 import { senderView } from "./provenance.js";
 
-/**
- * @import {Interpreter} from "./meaning.mjs"
- * @import {Meaning} from "./provenance.js"
- */
+/** @import {Interpreter} from "./meaning.mjs" */
 
 const COLUMNS = [["Owner", "grow"], ["Time"], ["Sender"], ["Transaction"]];
-const LISTED_OWNERS = 100;
 
 /**
  * States the policy of a namespace, with links to the pages that belong to it. Null if it has none.
@@ -54,28 +51,28 @@ export async function ownerSection(interpreter, namespace, key, signal) {
   if (rule?.policy !== "owned" || rule.base !== namespace) return null;
   const path = `${rule.companion}/${key}`;
   const segment = isDropped(key) ? `=${decodeURIComponent(key)}` : key.replaceAll("=", "%3D");
-  const [current, { entries, next }] = await Promise.all([
+  const [current, { entries, earlier }] = await Promise.all([
     find(`/v1/owners/${namespace}/${segment}`, signal),
-    isDropped(key) ? { entries: [], next: null } : get(`/v1/history/${path}?limit=${LISTED_OWNERS}`, signal),
+    isDropped(key) ? { entries: [], earlier: null } : readHistory(path, "", signal),
   ]);
   if (current === null) return null;
   await interpreter.explain(entries, { namespace: rule.companion ?? "" });
   // Entries from before the policy have no meaning.
-  const rows = entries.filter((/** @type {{meaning: Meaning}} */ { meaning }) => meaning.value).map(ownerRow);
-  const later = next !== null && el("a", { href: `#/key/${path}/${encodeURIComponent(next)}` }, "Later hand-overs");
+  const owners = entries.filter(({ meaning }) => meaning?.value);
+  const rows = owners.map((entry) => ownerRow(entry, earlier === null && entry === owners.at(-1)));
   return section(
     "Ownership",
     facts(["Current owner", data(current.owner)]),
     rows.length > 0 && table(COLUMNS, rows, undefined, "stacked owners"),
-    later && el("p", { class: "pages" }, later),
+    earlier && el("p", { class: "pages" }, el("a", { href: `#/key/${path}/${earlier}` }, "Earlier hand-overs")),
   );
 }
 
-/** @type {(entry: import("./history.js").Entry & {meaning: Meaning}, index: number) => unknown[]} */
-function ownerRow(entry, index) {
-  const event = el("span", { class: "quiet" }, index === 0 ? "claimed for " : "handed over to ");
+/** @type {(entry: import("./history.js").Entry, isClaim: boolean) => unknown[]} */
+function ownerRow(entry, isClaim) {
+  const event = el("span", { class: "quiet" }, isClaim ? "claimed for " : "handed over to ");
   return [
-    [event, entry.meaning.value],
+    [event, entry.meaning?.value],
     entry.time === null ? el("span", { class: "quiet" }, "pruned") : time(entry.time),
     senderView(entry),
     hash(entry.id, to.transaction(entry.id)),

@@ -9,7 +9,8 @@ import { plainKey } from "./shards.mjs";
  * @typedef {string | {hex: string}} Bytes
  * @typedef {{height: string, position: string}} Version
  * @typedef {"absent" | "present" | {version?: Version, value?: Bytes | null}} Condition
- * @typedef {{key?: HTMLElement, value?: HTMLElement}} Meaning A binary key and its value in words, if known.
+ * @typedef {{key?: HTMLElement, value?: HTMLElement, absence?: string, isGuardKey?: boolean}} Meaning A binary key and
+ *   its value in words, if known; what it means if the key has no value; and whether guards of assets require the key.
  * @typedef {{kind: string, namespace: string, key: Bytes, condition?: Condition, meaning?: Meaning}} Operation
  * @typedef {{sender: string | null, member: string | null, organisation: string | null}} Sender
  */

@@ -1,6 +1,6 @@
 /**
- * Decodes the keys and values of assets namespaces and of companions, by section 21 of `ledger/FORMAT.md`. The routes
- * for keys, histories and operations return them as bytes.
+ * Decodes the keys and values of assets namespaces and of companions, by sections 21 and 25 of `ledger/FORMAT.md`. The
+ * routes for keys, histories and operations return them as bytes.
  */
 
 import { fromHex } from "./proof.js";
@@ -14,13 +14,16 @@ import { Source } from "./signed.js";
  * @typedef {{
  *   kind?: string, asset?: string, owner?: Owner, id?: string, hold?: string, account?: Account, from?: Account,
  *   to?: Account, units?: string, deadline?: string, decimals?: string, cap?: string | null, available?: string,
- *   held?: string,
+ *   held?: string, status?: string, original?: Fields, namespace?: string,
  * }} Fields The fields of a key or a value. Its type decides which of them it has.
  */
 
 /** 19 bytes of 7 bits hold a varint of 128 bits. */
 const AMOUNT_BITS = 133n;
 const MAX_DECIMALS = 18;
+const STATUSES = ["debits_frozen", "frozen", "closed"].map((status) => () => status);
+/** The tag of the governance action. */
+const ALLOW_CONTROLS = "6";
 
 /** @type {<T>(source: Source, ...variants: (() => T)[]) => T} */
 function variant(source, ...variants) {
@@ -78,6 +81,38 @@ const hold = (source) => ({ kind: "hold", ...payment(source), deadline: source.n
 /** @type {(source: Source) => Fields} */
 const instructionId = (source) => ({ owner: owner(source), id: name(source) });
 
+/** @type {(source: Source) => Fields} */
+function freeze(source) {
+  const [frozen, status] = [account(source), optional(source, () => variant(source, ...STATUSES.slice(0, 2)))];
+  return status === null ? { kind: "unfreeze", account: frozen } : { kind: "freeze", account: frozen, status };
+}
+
+/**
+ * As in the HTTP API, `from` is the payer, who is the new issuer.
+ * @type {(source: Source) => Fields}
+ */
+const takeOver = (source) => ({
+  kind: "takeover",
+  to: account(source),
+  from: account(source),
+  units: optional(source, amount) ?? undefined,
+  cap: amount(source),
+});
+
+/** @type {(source: Source) => Fields} */
+function controlsRequest(source) {
+  source.take(32); // network
+  source.number(); // sequence
+  source.number(); // expiry
+  if (source.number() !== ALLOW_CONTROLS) throw new Error("The request has another action.");
+  const namespace = name(source);
+  for (let approvals = Number(source.number()); approvals > 0; approvals -= 1) {
+    source.data(); // organisation
+    source.take(64); // signature
+  }
+  return { namespace };
+}
+
 /** @type {Record<string, (source: Source) => Fields>} */
 const READERS = {
   owner: (source) => ({ owner: owner(source) }),
@@ -92,6 +127,12 @@ const READERS = {
       () => hold(source),
       () => ({ kind: "post", hold: name(source), ...payment(source) }),
       () => ({ kind: "void", hold: name(source), from: account(source), to: account(source) }),
+      () => freeze(source),
+      () => ({ kind: "order", ...payment(source) }),
+      () => ({ kind: "close", account: account(source) }),
+      () => ({ kind: "refund", original: instructionId(source), ...payment(source) }),
+      () => ({ kind: "nominate", account: optional(source, account) ?? undefined }),
+      () => takeOver(source),
     ),
   }),
   recordKey: (source) =>
@@ -100,6 +141,10 @@ const READERS = {
       /** @returns {Fields} */ () => ({ kind: "definition", asset: name(source) }),
       () => ({ kind: "balance", account: account(source), asset: name(source) }),
       () => ({ kind: "openHold", ...instructionId(source) }),
+      () => ({ kind: "status", account: account(source), asset: name(source) }),
+      () => ({ kind: "issuer", asset: name(source) }),
+      () => ({ kind: "nominee", asset: name(source) }),
+      () => ({ kind: "refunded", ...instructionId(source) }),
     ),
   definition,
   balance: (source) => ({
@@ -109,11 +154,16 @@ const READERS = {
     cap: optional(source, amount),
   }),
   openHold: (source) => ({ asset: name(source), ...hold(source) }),
+  status: (source) => ({ status: variant(source, ...STATUSES) }),
+  issuer: (source) => ({ account: account(source) }),
+  nominee: (source) => ({ account: account(source) }),
+  refunded: (source) => ({ units: amount(source) }),
+  controlsRequest,
 };
 
 /**
  * The fields of a key or a value, or null if it is not of this type. The `kind` of a record key is its value's type.
- * @param {string} type `owner`, `instructionId`, `instruction`, `recordKey`, `definition`, `balance` or `openHold`.
+ * @param {string} type A key of `READERS`.
  * @param {Bytes} bytes
  * @returns {Fields | null}
  */

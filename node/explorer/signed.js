@@ -87,7 +87,10 @@ export function readHeader(header) {
   source.number(); // term
   source.take(32); // previous
   source.number(); // kind
-  return { height, bodyRoot: source.hex(32) };
+  const bodyRoot = source.hex(32);
+  source.number(); // item count
+  source.number(); // membership
+  return { height, bodyRoot, time: source.number() };
 }
 
 /** Whether two values of JSON are the same; in what order fields stand does not matter. */

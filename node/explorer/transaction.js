@@ -3,8 +3,8 @@
 import { bytes, get, to, url } from "./api.js";
 import { outcome, verdict } from "./blocks.js";
 import { data, el, facts, number, plural, section, wholeHash, wholeTime } from "./dom.js";
-import { instructionDetails } from "./instructions.mjs";
 import { Interpreter } from "./meaning.mjs";
+import { paymentSummary } from "./payment.mjs";
 import { blockHash, climb, fromHex, idOf, isSigned } from "./proof.js";
 import { conditionView, operationSummary, senderView } from "./provenance.js";
 import { plainKey } from "./shards.mjs";
@@ -19,11 +19,9 @@ export async function showTransaction(place, signal, address) {
   // Copies, because the proof compares the originals with the signed bytes.
   const operations = structuredClone(transaction.operations);
   await (await Interpreter.load(signal)).explain(operations, { height });
-  const items = operations.map((one, index) => operation(one, String(index) === failed, transaction.status));
+  const items = operations.map((one, index) => operation(one, index, String(index) === failed, transaction.status));
   const proof = el("section", {}, el("h2", {}, "Proof"), el("p", { class: "quiet" }, "Verifying in this browser…"));
-  place(
-    `Transaction ${id.slice(0, 8)}`,
-    el("h1", {}, "Transaction"),
+  const result = [
     el(
       "p",
       { class: "lead" },
@@ -33,7 +31,6 @@ export async function showTransaction(place, signal, address) {
       `, position ${number(position)}`,
     ),
     transaction.step && el("p", {}, "Step: ", stepView(transaction)),
-    instructions && instructionDetails(transaction),
     failed &&
       el(
         "p",
@@ -41,38 +38,63 @@ export async function showTransaction(place, signal, address) {
         `Nothing was ${instructions ? "paid or " : ""}written, because operation ${failed} failed: `,
         operationSummary(operations[failed]),
       ),
-    section(
-      operations.length > 1 && `${operations.length} operations`,
-      el("ol", { class: "operations" }, items),
-    ),
-    facts(
-      ["Id", wholeHash(id)],
-      ["Time", wholeTime(transaction.time)],
-      ["Sender", member ? senderView(transaction) : "not a member at that height"],
-      ["Sender’s key", wholeHash(sender, member ? undefined : to.member(sender))],
-      ["Signature", wholeHash(transaction.signature)],
-      ["Memo", memo === "" ? null : data(memo, { lines: true })],
-      ["Expires", wholeTime(transaction.expires_at)],
-      [
-        "Final",
-        transaction.certified
-          ? "yes: a majority of the voters has certified the block"
-          : "committed, but not certified yet",
-      ],
-    ),
-    proof,
+  ];
+  const details = facts(
+    ["Id", wholeHash(id)],
+    !instructions && ["Time", wholeTime(transaction.time)],
+    ["Sender", member ? senderView(transaction) : "not a member at that height"],
+    ["Sender’s key", wholeHash(sender, member ? undefined : to.member(sender))],
+    ["Signature", wholeHash(transaction.signature)],
+    !instructions && ["Memo", memo === "" ? null : data(memo, { lines: true })],
+    ["Expires", wholeTime(transaction.expires_at)],
+    [
+      "Final",
+      transaction.certified
+        ? "yes: the node reports that a majority of the voters has certified the block"
+        : "committed, but not certified yet",
+    ],
   );
+  const content = instructions
+    ? [
+        await paymentSummary(transaction, result, signal),
+        section("Signed transaction", details),
+        proof,
+        operationsAndGuards(operations, items),
+      ]
+    : [
+        el("h1", {}, "Transaction"),
+        result,
+        section(items.length > 1 && `${items.length} operations`, el("ol", { class: "operations" }, items)),
+        details,
+        proof,
+      ];
+  place(`Transaction ${id.slice(0, 8)}`, ...content);
   proof.replaceChildren(...(await check(id, transaction, signal)));
 }
 
-function operation({ kind, namespace, key, value, condition, meaning }, isFailed, status) {
+/**
+ * @param {import("./provenance.js").Operation[]} operations
+ * @param {HTMLElement[]} items The view of each operation.
+ * @returns {(HTMLElement | false)[]}
+ */
+function operationsAndGuards(operations, items) {
+  const guards = items.filter((_, index) => operations[index].condition?.value && operations[index].meaning.isGuardKey);
+  const others = items.filter((item) => !guards.includes(item));
+  const note = el("p", { class: "quiet" }, "These conditions let a receipt prove which asset and issuer were meant.");
+  return [
+    section("Operations", el("ol", { class: "operations" }, others)),
+    guards.length > 0 && section("Guards", note, el("ol", { class: "operations" }, guards)),
+  ];
+}
+
+function operation({ kind, namespace, key, value, condition, meaning }, index, isFailed, status) {
   const caveat = status !== "applied" && el("span", { class: "bad" }, "not applied: ");
   return el(
     "li",
     { class: isFailed && "failed" },
     el(
       "div",
-      { class: "what" },
+      { class: "what", "data-index": index },
       el("span", { class: `kind ${kind}` }, kind),
       el("span", { class: "quiet" }, `${namespace} / `),
       el("a", { href: to.key(namespace, key) }, meaning.key ?? data(plainKey(namespace, key))),
@@ -95,6 +117,11 @@ async function check(id, transaction, signal) {
   const { leaf, steps, root } = climb(signed, merkle);
   const isOwn = await isSigned(signed, sender);
   const inHeader = readHeader(header);
+  const reported = [
+    "the sender's name and organisation",
+    transaction.instructions && "the amounts and accounts in words; the refunds",
+    transaction.step && "the wording of the step",
+  ];
   const checks = [
     [idOf(signed) === id && transaction.id === id, "The id is the hash of the signed bytes."],
     [isShown(signed, transaction), "Sender, operations, memo and expiry match the signed bytes."],
@@ -106,12 +133,16 @@ async function check(id, transaction, signal) {
       root === inHeader.bodyRoot && inHeader.height === height && merkle.index === position,
       `The path below leads from position ${number(position)} to the root in the header of block ${number(height)}.`,
     ],
-    [blockHash(header) === named && block.hash === named, "That header hashes to the block's hash."],
+    [
+      blockHash(header) === named && block.hash === named && inHeader.time === transaction.time,
+      "That header has the time shown, and hashes to the block's hash.",
+    ],
+    [null, "Not checked: the outcome. Only this node says whether the transaction was applied."],
+    [null, "Not checked: the certificate. Only this node says that the voters have signed the block."],
+    [null, `Not checked: ${reported.filter(Boolean).join("; ")}.`],
   ];
   const isTrue = checks.every(([holds]) => holds !== false);
-  const reported = ["the outcome", "the time", "the sender's name and organisation", "the block's signers"];
-  const open = [isOwn === null && "the signature", ...reported, transaction.instructions && "the wording of payments"];
-  if (transaction.step) open.push("the wording of the step");
+  const open = [isOwn === null && "the signature", "the outcome", "the certificate", "names and wording"];
   return [
     el("h2", {}, "Proof"),
     el(
@@ -129,7 +160,7 @@ async function check(id, transaction, signal) {
     el(
       "p",
       { class: "quiet" },
-      "The outcome and the block's signers are proven by a ",
+      "To prove the outcome and the certificate, download the ",
       el("a", { href: url(`/v1/transactions/${id}/receipt`), download: `${id.slice(0, 8)}.receipt` }, "receipt"),
       ", which ",
       el("code", {}, "quipu receipt verify"),

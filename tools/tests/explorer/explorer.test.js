@@ -104,6 +104,7 @@ test("a transaction is proven in the browser, and what is false is found", async
     (json) => (json.operations[0].value = "forged"),
     (json) => (json.memo = "forged"),
     (json) => (json.position = "77"),
+    (json) => (json.time = "77"),
   ];
   for (const lie of lies) {
     await page.route(route, async (asked) => {
@@ -183,7 +184,7 @@ test("everything is found by what people know of it", async () => {
 test("a key shows all that it has held", async () => {
   await visit("/key/default/greeting");
   const values = await page.locator("tbody td:nth-child(2)").allTextContents();
-  assert.deepEqual(values.slice(-2), ["hello", "hello again"]);
+  assert.deepEqual(values.slice(0, 2), ["hello again", "hello"]);
   await visit("/key/default/account%2F2");
   await see("No current value");
   await client.submit(put("..", "two dots"));

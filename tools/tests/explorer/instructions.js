@@ -1,4 +1,4 @@
-/** Encodes owners and asset instructions by section 21 of `ledger/FORMAT.md`, as test data for the explorer. */
+/** Encodes owners and asset instructions by sections 21 and 25 of `ledger/FORMAT.md`, as test data. */
 
 import { put, require } from "../../clients/typescript/dist/index.js";
 
@@ -30,6 +30,14 @@ export function instructionsOf(namespace, asset, { issuer, decimals, cap }) {
     hold: (id, from, to, units, deadline) => instruction(from, id, 3, payment(from, to, units), varint(deadline)),
     post: (id, hold, from, to, units) => instruction(to, id, 4, name(hold), payment(from, to, units)),
     void: (id, hold, from, to) => instruction(to, id, 5, name(hold), account(from), account(to)),
+    freeze: (id, frozen, status) => instruction(issuer, id, 6, account(frozen), optional(status, varint)),
+    order: (id, from, to, units) => instruction(issuer, id, 7, payment(from, to, units)),
+    close: (id, closed) => instruction(closed, id, 8, account(closed)),
+    refund: (id, paid, from, to, units) => instruction(from, id, 9, ownerOf(to), name(paid), payment(from, to, units)),
+    nominate: (id, nominee) => instruction(issuer, id, 10, optional(nominee, account)),
+    takeOver: (id, from, to, issued) =>
+      instruction(to, id, 11, account(from), account(to), optional(issued, varint), varint(cap)),
+    issuerGuard: (later) => require(bytes(4, name(asset)), { value: bytes(account(later)) }, `${namespace}.balance`),
     guards: [
       require(`policy/${namespace}`, { value: bytes(2) }, "quipu.system"),
       require(bytes(0, name(asset)), { value: bytes(definition) }, `${namespace}.balance`),

@@ -9,7 +9,8 @@ import { mkdirSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import test, { after, before } from "node:test";
 
-import { PATIENCE, browse } from "./browser.js";
+import { browse } from "./browser.js";
+import { click, follow, main, openPage, rows, search, texts, visit } from "./pages.js";
 
 const { QUIPU_SHARDS, QUIPU_CLI, QUIPU_CHROMIUM, QUIPU_SCREENSHOTS } = process.env;
 /** Enough that each shard has some. Half of them have a tag. */
@@ -22,7 +23,6 @@ let node;
 let here;
 let there;
 let intent;
-const errors = [];
 
 function quipu(...words) {
   const env = { QUIPU_NETWORK: QUIPU_SHARDS, XDG_CACHE_HOME: join(QUIPU_SHARDS, ".cache") };
@@ -62,50 +62,13 @@ async function writeLedgers() {
 before(async () => {
   const launched = browse(QUIPU_CHROMIUM).then((started) => (browser = started));
   await writeLedgers().finally(() => launched);
-  page = await browser.newPage({ viewport: { width: 390, height: 900 } });
-  page.setDefaultTimeout(PATIENCE);
-  page.on("pageerror", (error) => errors.push(error.message));
+  page = await openPage(browser, node);
 });
 after(() => browser?.close());
 
-const texts = (selector) => page.locator(selector).allTextContents();
-const main = () => page.locator("main").textContent();
 const short = (id) => `${id.slice(0, 8)}…${id.slice(-6)}`;
 const keyAddress = (key) => `/key/default/${encodeURIComponent(key)}`;
 const ACCOUNT = "/account/cash/EUR/client%2Fshop";
-
-const rows = (heading) =>
-  page
-    .locator(`section:has(h2:text("${heading}")) tbody tr`)
-    .evaluateAll((rows) => rows.map((row) => [...row.cells].map((cell) => cell.textContent)));
-
-/** Waits for the page that the address names, and checks that it fits the screen and has taken no text for markup. */
-async function shown() {
-  await page.waitForFunction(() => document.querySelector("main:not([aria-busy])")?.dataset.shown === location.hash);
-  const excess = () => document.documentElement.scrollWidth - innerWidth + document.querySelectorAll("main img").length;
-  assert.equal(await page.evaluate(excess), 0, page.url());
-  assert.deepEqual(errors, []);
-}
-
-async function visit(address) {
-  await page.goto(`${node}/#${address}`);
-  await shown();
-}
-
-/** Does something that leads to another page. */
-async function follow(action) {
-  const previous = page.url();
-  await action();
-  await page.waitForFunction((previous) => location.href !== previous, previous);
-  await shown();
-}
-
-const click = (name) => follow(() => page.getByRole("link", { name, exact: true }).first().click());
-
-async function search(text) {
-  await page.fill("#query", text);
-  await follow(() => page.keyboard.press("Enter"));
-}
 
 test("the keys of a shard are listed and found without their buckets", async () => {
   await visit("/keys/default");
@@ -177,7 +140,12 @@ test("a finished intent is found by its id, and its steps are in words", async (
   const expected = [`prepare ${subject} and lock its keys`, `decide to commit ${subject}`, `commit ${subject}`];
   const words = steps.map((cells) => cells[3]);
   assert.deepEqual(words, expected);
+  // The CLI relays without a memo, but another relayer could write one.
+  const addMemo = async (route) => route.fulfill({ json: { ...(await (await route.fetch()).json()), memo: "forged" } });
+  await page.route("**/v1/transactions/*", addMemo, { times: 1 });
   await click(steps[2][0]);
+  assert.match(await main(), /Referencenone: this is part of an intent/);
+  assert.doesNotMatch(await main(), /forged/);
   assert.deepEqual(await texts(".step"), [`commit ${subject}`]);
   assert.ok((await texts(".what a")).includes(here[0]));
   await follow(() => page.locator(".lead a").click());

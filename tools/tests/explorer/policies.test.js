@@ -9,8 +9,9 @@ import { mkdirSync } from "node:fs";
 import { join } from "node:path";
 import test, { after, before } from "node:test";
 
-import { PATIENCE, browse } from "./browser.js";
+import { browse } from "./browser.js";
 import { instructionsOf, setOwner } from "./instructions.js";
+import { click, follow, main, openPage, path, rows, search, texts, visit } from "./pages.js";
 import { Client, generateKey, publicKey, put, remove } from "../../clients/typescript/dist/index.js";
 
 const { QUIPU_NODES, QUIPU_DIR, QUIPU_TOKEN, QUIPU_CLI, QUIPU_CHROMIUM, QUIPU_SCREENSHOTS } = process.env;
@@ -32,7 +33,6 @@ let browser;
 let page;
 /** The results of transactions. */
 const sent = {};
-const errors = [];
 
 function quipu(...words) {
   const env = { QUIPU_NETWORK: QUIPU_DIR, XDG_CACHE_HOME: join(QUIPU_DIR, ".cache") };
@@ -97,10 +97,7 @@ async function writeLedger() {
 before(async () => {
   const launched = browse(QUIPU_CHROMIUM).then((started) => (browser = started));
   await writeLedger().finally(() => launched);
-  page = await browser.newPage({ viewport: { width: 390, height: 900 } });
-  page.setDefaultTimeout(PATIENCE);
-  page.on("pageerror", (error) => errors.push(error.message));
-  page.on("console", (message) => message.text().includes("Content Security Policy") && errors.push(message.text()));
+  page = await openPage(browser, node);
   await page.goto(`${node}/#/assets`);
   await page.getByLabel("Token").fill(QUIPU_TOKEN);
   await page.keyboard.press("Enter");
@@ -108,45 +105,7 @@ before(async () => {
 });
 after(() => browser?.close());
 
-const texts = (selector) => page.locator(selector).allTextContents();
-const main = () => page.locator("main").textContent();
-const path = (...parts) => `/${parts.map(encodeURIComponent).join("/")}`;
 const visible = (text) => text.replace("\u202E", "U+202E").replace("\n", "U+000A").replace("\0", "U+0000");
-
-/** The cells of the table in the section with this heading. */
-const rows = (heading) =>
-  page
-    .locator(heading ? `section:has(h2:text("${heading}")) tbody tr` : "tbody tr")
-    .evaluateAll((rows) => rows.map((row) => [...row.cells].map((cell) => cell.textContent)));
-
-/** Waits for the page that the address names, and checks that it fits the screen and has taken no text for markup. */
-async function shown() {
-  await page.waitForFunction(() => document.querySelector("main:not([aria-busy])")?.dataset.shown === location.hash);
-  const excess = () => document.documentElement.scrollWidth - innerWidth + document.querySelectorAll("main img").length;
-  assert.equal(await page.evaluate(excess), 0, page.url());
-  assert.deepEqual(errors, []);
-}
-
-async function visit(address) {
-  await page.goto(`${node}/#${address}`);
-  await shown();
-}
-
-/** Does something that leads to another page, and returns that page's address. */
-async function follow(action) {
-  const previous = page.url();
-  await action();
-  await page.waitForFunction((previous) => location.href !== previous, previous);
-  await shown();
-  return new URL(page.url()).hash.slice(1);
-}
-
-const click = (name) => follow(() => page.getByRole("link", { name, exact: true }).first().click());
-
-async function search(text) {
-  await page.fill("#query", text);
-  return follow(() => page.keyboard.press("Enter"));
-}
 
 test("the menu leads to the assets, their accounts and their open holds", async () => {
   await visit("/members");
@@ -161,6 +120,7 @@ test("the menu leads to the assets, their accounts and their open holds", async 
   ]);
   await click("EUR");
   assert.deepEqual(await texts("nav [aria-current]"), ["Assets"]);
+  assert.match(await main(), /mintControlsnot allowed/);
   assert.deepEqual((await rows("Accounts")).sort(), [
     ["alice", "12328.75", "3.00"],
     ["alice/savings", "0.00", "0.00"],
@@ -173,9 +133,9 @@ test("the menu leads to the assets, their accounts and their open holds", async 
 
 test("a statement has counterparties and running balances, and links to the transactions", async () => {
   await visit("/account/payments/EUR/alice");
-  assert.deepEqual((await texts(".facts dd")).slice(0, 3), ["12328.75 EUR", "3.00 EUR", "alice"]);
+  assert.deepEqual((await texts(".facts dd")).slice(0, 4), ["active", "12328.75 EUR", "3.00 EUR", "alice"]);
   assert.deepEqual(
-    (await rows("Statement")).map(([, counterparty, id, , amount, balance]) => [counterparty, id, amount, balance]),
+    (await rows("Statement")).map(([, party, , id, amount, balance]) => [party, id, amount, balance]).reverse(),
     [
       ["from development/mint", "issue", "+12345.00", "12345.00"],
       ["to bob", "invoice-17", "-12.50", "12332.50"],
@@ -186,17 +146,15 @@ test("a statement has counterparties and running balances, and links to the tran
       ["2.00 no longer held for bob (hold order-2)", "void", "0.00", "12331.75"],
     ],
   );
-  await page.getByLabel("After block").fill(sent.setUp.height);
-  await follow(() => page.keyboard.press("Enter"));
-  const first = page.locator("a[href^='#/transaction/']").first();
-  assert.equal(await follow(() => first.click()), `/transaction/${sent.paid.id}`);
+  const time = page.locator("tr:has-text('invoice-17') time");
+  assert.equal(await follow(() => time.click()), `/transaction/${sent.paid.id}`);
   assert.deepEqual(await texts(".instruction"), ["payment of 12.50 EUR from alice to bob (payments)"]);
   await page.getByText("Checked in this browser").waitFor();
 });
 
 test("long lists are paged without gaps, also with the arrow keys", async () => {
   const lists = [
-    ["/account/payments/POINTS/bob%2F00", "Statement", 5, MANY.map((n) => String(Number(n) + 1))],
+    ["/account/payments/POINTS/bob%2F00", "Statement", 5, MANY.map((n) => String(MANY.length - n))],
     ["/asset/payments/POINTS", "Accounts", 0, [...MANY.map((n) => `bob/${n}`), "bob/shop (issuer)"]],
     ["/account/payments/POINTS/bob%2F01", "Open holds", 0, MANY.map((n) => `hold-${n}`)],
   ];
@@ -277,8 +235,10 @@ test("hostile asset names, labels and ids stay text, and their links work", asyn
     assert.deepEqual(await texts("h1"), [visible(text)]);
     await follow(() => page.locator("tbody a").last().click());
     assert.deepEqual(await texts("h1"), [`bob/${visible(text)}`]);
-    const [[, , id, , amount]] = await rows("Statement");
+    const [[, , , id, amount]] = await rows("Statement");
     assert.deepEqual([id, amount], [visible(text), "+7"]);
+    await follow(() => page.locator("[data-label=Id] a").click());
+    assert.deepEqual(await texts("h1"), ["Payment"]);
   }
   await follow(() => page.locator("a[href^='#/transaction/']").click());
   const issues = HOSTILE.map(visible).map((text) => `issue of 7 ${text} from bob to bob/${text} (payments)`);
@@ -360,7 +320,7 @@ test("an owned key shows its owner and the hand-overs", async () => {
   assert.match(await main(), /Policy owned.*Current ownerbob/);
   assert.deepEqual(
     (await rows("Ownership")).map(([owner, , sender]) => [owner, sender]),
-    ["claimed for alice", "handed over to bob"].map((owner) => [owner, "alice of development"]),
+    ["handed over to bob", "claimed for alice"].map((owner) => [owner, "alice of development"]),
   );
   await visit("/key/registry/..");
   assert.match(await main(), /Current owneralice/);
@@ -389,7 +349,7 @@ test("amounts line up, are never cut off, and can be copied", async () => {
   assert.deepEqual(edges, Array(4).fill(edges[0]));
   await visit("/account/payments/GOLD/alice%2Fsafe");
   assert(await page.locator(".scroll").evaluate((table) => table.scrollWidth <= table.clientWidth));
-  await page.locator("[data-label=Balance] .amount").first().selectText();
+  await page.locator("[data-label=Balance] .amount").last().selectText();
   assert.equal(await page.evaluate(() => String(getSelection())), LARGEST);
 });
 

@@ -68,12 +68,12 @@ async function search(text) {
 test("a history shows the time, the sender and the operations of each version", async () => {
   await visit("/key/default/order");
   assert.deepEqual(await texts("tbody .sender"), Array(4).fill(SENDER));
-  assert.equal(await page.locator("tbody time").first().getAttribute("datetime"), await blockTime(versions[0]));
-  assert.deepEqual(await texts("tbody tr:first-child .operation"), ["put order", `put ${MARKUP}`]);
+  assert.equal(await page.locator("tbody time").last().getAttribute("datetime"), await blockTime(versions[0]));
+  assert.deepEqual(await texts("tbody tr:last-child .operation"), ["put order", `put ${MARKUP}`]);
 });
 
 test("a history shows senders that were no members, and versions whose block was pruned", async () => {
-  const json = await api("history/default/order");
+  const json = await api("history/default/order?reverse=true");
   const unknown = { member: null, organisation: null };
   Object.assign(json.entries[0], unknown, { time: null, sender: null, operations: null, operation_count: null });
   const { sender } = Object.assign(json.entries[1], unknown);
@@ -93,19 +93,16 @@ test("any two versions can be compared, also from different pages", async () => 
   assert.deepEqual([(await texts("del")).length, await texts("ins")], [4, []]);
   assert(page.url().endsWith(`/order//${version(versions[0])}/${version(versions[2])}`), page.url());
 
-  // With pages of three versions, the selected version is carried to the page that lists only the last one.
+  // With pages of three versions, the selected version is carried to the page that lists only the first one.
+  await page.selectOption("[name=from]", version(versions[3]));
   const shorten = (route) => route.continue({ url: route.request().url().replace("limit=100", "limit=3") });
   await page.route("**/v1/history/**", shorten);
   await page.reload();
-  await page.getByRole("link", { name: "Later versions" }).click();
-  await page.getByRole("link", { name: "Oldest" }).waitFor();
+  await page.getByRole("link", { name: "Earlier" }).click();
+  await page.getByRole("link", { name: "Newest" }).waitFor();
   await page.unroute("**/v1/history/**");
   assert.match((await texts("del"))[0], /^7b 22 61/);
-  assert.deepEqual(await texts("[name=from] option"), [
-    version(versions[0]),
-    `${version(versions[2])} (deleted)`,
-    version(versions[3]),
-  ]);
+  assert.deepEqual(await texts("[name=from] option"), [versions[0], versions[3]].map(version));
   await visit("/key/default/order//1.7");
   assert.deepEqual(await texts(".alarm"), ["This key has no version 1.7."]);
 });
