@@ -38,6 +38,8 @@ archives! {
     f71a5ca_paxos = ("f71a5ca-paxos", 2);
     f71a5ca_level_1 = ("f71a5ca-level-1", 2);
     f71a5ca_levels_2_3 = ("f71a5ca-levels-2-3", 2);
+    level_4_format_1 = ("a18966b-level-4", 1);
+    level_4_format_2 = ("a18966b-level-4", 2);
     store_5_6 = ("62d563c-store-5-6", 2);
 }
 

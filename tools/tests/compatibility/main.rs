@@ -46,6 +46,7 @@ mod fixture;
 mod forged;
 mod json;
 mod level_1;
+mod level_4;
 mod levels_2_3;
 mod payments;
 mod released;

@@ -85,6 +85,45 @@ fn rolling_upgrade_at_level_3_with_paxos_and_archive_peers() {
     assert_eq!((number(&intents["committed"]), &intents["open"]), (6, &json!([])));
 }
 
+#[test]
+#[ignore = "full tier: needs the released programs"]
+fn the_released_cli_pays_and_adds_up_statements_at_level_4() {
+    let network = start_named_network("bank", 2, &["default"]);
+    let old = |line: &str| released(&network, line).expect(0).json();
+    old("namespace add cash --policy assets --writers everyone");
+    old("asset define EUR --decimals 0 --namespace cash");
+    old(&format!("asset open client/alice {ASSET}"));
+    network.ok(&format!("asset issue 10 --to client/alice --id first {ASSET}"));
+    let statement = format!("asset statement client/alice {ASSET}");
+    assert_eq!(network.ok(&statement)["postings"][0]["balance"], "10");
+    for node in ["node1", "node2", "node3"] {
+        assert!(network.run("network upgrade").err.contains(node));
+        restart_as(&network, node, Version::Current);
+    }
+    wait_for("the leader knows the level of every node", || {
+        let output = network.run("namespace allow-controls cash");
+        (output.code == Some(0)).then_some(()).ok_or(output.err)
+    });
+    let order = "force-transfer 3 --from client/alice --to client --memo why";
+    for command in ["refund first 2", "freeze client/alice --debits-only", order] {
+        network.ok(&format!("asset {command} {ASSET}"));
+    }
+    old(&format!("asset issue 1 --to client/alice {ASSET}"));
+    released(
+        &network,
+        &format!("asset transfer 1 --from client/alice --to client {ASSET}"),
+    )
+    .expect(6);
+    let postings = old(&statement)["postings"].take();
+    let amounts = postings
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|posting| text(&posting["amount"]));
+    assert_eq!(Vec::from_iter(amounts), ["10", "-2", "-3", "1"]);
+    assert_eq!(postings[3]["balance"], "6");
+}
+
 /// Sets `east` up with the released programs alone.
 fn use_every_feature(east: &Network, west: &Network) {
     let run = |line: &str| released(east, line).expect(0).json();

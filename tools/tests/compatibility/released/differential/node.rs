@@ -147,7 +147,7 @@ impl IsolatedNode {
         let fetch = |request: SyncRequest| {
             wait_for("the node supplies its snapshot", || {
                 let body = ExtendedRequestBody::Supply {
-                    level: Level::HIGHEST,
+                    level: Level::SHARDS,
                     request: request.clone(),
                 };
                 match self
