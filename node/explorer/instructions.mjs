@@ -140,7 +140,9 @@ export function instructionList(transaction, first, count) {
     lines.set(index, operationSummary(operation, String(index) === failed));
   }
   const omitted = Number(transaction.instruction_count ?? instructions.length) - listed.length;
-  const rest = omitted > 0 ? plural(omitted, "more instruction") : plural(count - covered, "other operation");
+  // A list has only the first operations, so a later guard cannot be told from a write.
+  const unseen = `${plural(count - covered, "guard")} or other operation${count - covered > 1 ? "s" : ""}`;
+  const rest = omitted > 0 ? plural(omitted, "more instruction") : unseen;
   return el(
     "div",
     { class: "operation-list" },

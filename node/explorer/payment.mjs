@@ -78,8 +78,9 @@ export async function paymentSummary({ instructions, status, time, memo, step },
   const list = el("ul", { class: "instructions" }, instructions.map(item));
   const shared = facts(["Time", wholeTime(time)], ["Reference", reference], ["Outcome", outcome]);
   const count = instructions.length;
+  const heading = (count === 1 && HEADINGS.get(instructions[0].kind)) || "Transaction";
   return [
-    el("h1", {}, (count === 1 && HEADINGS.get(instructions[0].kind)) || "Transaction"),
+    el("h1", {}, heading, status === "failed" && " refused"),
     ...(count > MAX_LEADING ? [shared, section(`${number(count)} instructions`, list)] : [list, shared]),
     payments.length === 1 && (await refundSection(payments[0], signal)),
   ];

@@ -22,6 +22,8 @@ const COLUMNS = [
   ["Amount", "number"],
   ["Balance", "number"],
 ];
+/** Marks a cursor that leads to earlier postings. Saved links without it mean the postings after their cursor. */
+const BEFORE = "before-";
 const DAY_MS = 86_400_000;
 /** Characters of a reference in a row. The payment's page and the CSV file have all of them. */
 const MAX_REFERENCE = 140;
@@ -37,7 +39,9 @@ export async function statementSection(account, selection, addressOf, signal) {
   const form = periodForm(account, selection, addressOf, signal);
   try {
     const { after, first, last } = selection;
-    const query = { ...timeFilter(selection), after, reverse: "true" };
+    const isReverse = after === "" || after.startsWith(BEFORE);
+    const [prefix, order, onward] = isReverse ? [BEFORE, "Newest", "Earlier"] : ["", "Oldest", "Later"];
+    const query = { ...timeFilter(selection), after: after.replace(BEFORE, ""), reverse: String(isReverse) };
     const { items, next } = await readPage(`${accountRoute(account)}/statement`, "postings", query, signal);
     const rows = items.map((posting) => postingRow(posting, account));
     const none = first || last ? "This account has no postings in this period." : "This account has no postings yet.";
@@ -45,8 +49,8 @@ export async function statementSection(account, selection, addressOf, signal) {
       "Statement",
       form,
       amountTable(COLUMNS, rows, emptyText(after, next, none)),
-      pageLinks(after, next, (cursor) => addressOf({ after: cursor }), ["Newest", "Earlier postings"]),
-      rows.length > 0 && el("p", { class: "quiet note" }, "Newest first. The balance includes held amounts."),
+      pageLinks(after, next && prefix + next, (after) => addressOf({ after }), ["Newest", `${onward} postings`]),
+      rows.length > 0 && el("p", { class: "quiet note" }, `${order} first. The balance includes held amounts.`),
     );
   } catch (error) {
     // The balance is still worth showing, and the form lets the user choose another period.

@@ -119,7 +119,7 @@ async function check(id, transaction, signal) {
   const inHeader = readHeader(header);
   const reported = [
     "the sender's name and organisation",
-    transaction.instructions && "the amounts and accounts in words; the refunds",
+    transaction.instructions && "the amounts and accounts shown; the refunds",
     transaction.step && "the wording of the step",
   ];
   const checks = [
@@ -143,6 +143,7 @@ async function check(id, transaction, signal) {
   ];
   const isTrue = checks.every(([holds]) => holds !== false);
   const open = [isOwn === null && "the signature", "the outcome", "the certificate", "names and wording"];
+  if (transaction.instructions) open.push("the amounts and accounts shown");
   return [
     el("h2", {}, "Proof"),
     el(

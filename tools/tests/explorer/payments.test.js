@@ -70,7 +70,7 @@ async function writeLedger(node) {
     chf.nominate("nominate", BANK),
     chf.takeOver("accept", MINT, BANK, 10_100 + BUSY_POSTINGS),
   );
-  sent.guarded = await send("", chf.issuerGuard(BANK), chf.nominate("next", SHOP));
+  sent.guarded = await send("", chf.nominate("next", SHOP), chf.issuerGuard(BANK));
 }
 
 before(async () => {
@@ -140,6 +140,15 @@ test("a period has whole days in UTC, and applies to later pages and to the down
   assert.match(await main(), /ends before it begins/);
 });
 
+test("a saved link with a plain cursor still leads to the postings after it", async () => {
+  await visit(account(BUSY, "1.4294967295", ""));
+  assert.equal((await rows("Statement"))[0].at(-1), "0.01");
+  for (const [link, balance] of Object.entries({ Later: "0.51", Newest: "1.03", Earlier: "0.53" })) {
+    await turn(link);
+    assert.equal((await rows("Statement"))[0].at(-1), balance, link);
+  }
+});
+
 test("the download has every page or none, equals the CLI's, and has no formula", async (t) => {
   await visit(account(BUSY));
   let failures = [null, { status: 429, json: {} }];
@@ -166,6 +175,7 @@ test("a payment's page leads with the payment, links to its refunds, and ends wi
   assert.deepEqual(await page.$$eval(".what", (all) => all.map(({ dataset }) => dataset.index)), ["2", "0", "1"]);
   await page.getByText("Checked in this browser").waitFor();
   assert.match((await texts(".checks .open")).join(), /Not checked: the outcome.*Not checked: the certificate/);
+  assert.match(await main(), /except for: [^.]*the amounts and accounts/);
   assert.match(await main(), /3\.50 of 12\.50 CHF has been refunded/);
   const refunds = await rows("Refunds");
   assert.deepEqual(refunds.map((cells) => cells[3]), ["1.00", "2.50"]);
@@ -178,6 +188,7 @@ test("a payment's page leads with the payment, links to its refunds, and ends wi
   await click("see refunds");
   assert.match(await main(), /issue of 100\.00 CHF.*Nothing has been refunded/);
   await visit(sent.refused);
+  assert.deepEqual(await texts("h1"), ["Payment refused"]);
   assert.doesNotMatch(await main(), /Refunds/);
 });
 
@@ -197,6 +208,8 @@ test("the issuer's actions read the same from the node's JSON and from their byt
   assert.deepEqual(await texts(".stored > p"), words);
   await visit(sent.guarded);
   assert.match(await main(), /Guards.*issuer of CHFmust be: client\/bank$/);
+  await follow(() => page.locator(".lead a").click());
+  assert.match(await main(), /and 1 guard or other operation/);
 });
 
 test("an asset and its records show the issuer, the nominee, the controls and the statuses", async () => {
