@@ -65,6 +65,7 @@ class Live(unittest.TestCase):
         self.refused("not_owner", mint.void, "py-shield", payer="alice")
         self.refused("not_frozen", mint.force_transfer, 100, **order, memo="case 7")
         self.assertRaisesRegex(quipu.InvalidValue, "needs a reason", mint.force_transfer, 100, **order)
+        self.assertRaisesRegex(quipu.InvalidValue, "needs a reason", mint.force_transfer, 100, **order, memo=" \t")
         self.assertRaisesRegex(quipu.InvalidType, "debits_only", mint.freeze, "alice", debits_only="no")
         done = [mint.freeze("alice", debits_only=True)]
         self.assertEqual((bob.balance("alice")["status"], bob.definition()["controls"]), ("debits_frozen", True))
@@ -144,6 +145,11 @@ class Live(unittest.TestCase):
         self.assertRaisesRegex(quipu.Failed, "no longer the asset's issuer", assets.submit, bob.client, issue)
         done.append(bob.transfer(1, payee="alice", id="py-4"))
         self.assertEqual([issuer for *_, issuer in self.paid(*done)], ["bob", "mint", "mint"])
+
+        bob.open("bob/mint")
+        mint.set_issuer("bob/mint")
+        bob.accept_issuer("bob/mint")
+        self.refused("id_used", bob.issue, 1, payee="alice", id="py-4")
 
     def test_statements_and_histories_are_filtered_and_reversed_across_pages(self):
         _, alice, bob = bank("py-pages")

@@ -104,8 +104,10 @@ export class AssetOperations {
   async issue(amount: Amount, { payee, id }: Omit<PaymentOptions, "payer">): Promise<Operation[]> {
     const asset = await this.#asset("current");
     const payment = await this.#payment(amount, issuerOf(asset), payee, asset);
-    for (const { action } of await this.#earlierUses(checkedName(id, "an id"), asset)) {
-      if (action[0] === "transfer") payment.payer = action[1].payer;
+    for (const { action, height } of await this.#earlierUses(checkedName(id, "an id"), asset)) {
+      if (action[0] !== "transfer") continue;
+      const { payer } = action[1];
+      if (isSameAccount(payer, issuerOf(asset)) || (await this.#reader.wasIssuer(payer, height))) payment.payer = payer;
     }
     // The guard names the payer even if that is a former issuer, so a node cannot invent one and have it debited.
     const guarded = { ...asset, laterIssuer: asset.laterIssuer && payment.payer };
@@ -253,7 +255,7 @@ export class AssetOperations {
     const record = await readInstruction(this.#client, this.#namespace, id);
     if (record === null) return null;
     const { asset, action } = decode(Instruction, fromHex(record.value));
-    return asset === this.#name ? { owner: id.owner, action, refunded: record.refunded } : null;
+    return asset === this.#name ? { owner: id.owner, action, refunded: record.refunded, ...record.version } : null;
   }
 
   /** The payment of a hold. The instruction outlives the open hold, so a post or a void can be repeated. */

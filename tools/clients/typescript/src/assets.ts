@@ -165,7 +165,8 @@ export class Asset {
     amount: Amount,
     options: Required<PaymentOptions> & SubmitOptions & { memo: Data },
   ): Promise<Applied> {
-    if (!options.memo?.length) throw new RangeError("a forced transfer needs a reason; pass it as memo");
+    const reason = new TextDecoder().decode(toBytes(options.memo ?? "", "a memo"));
+    if (!reason.trim()) throw new RangeError("a forced transfer needs a reason; pass it as memo");
     return this.#submit(this.operations.forceTransfer(amount, options), options);
   }
 

@@ -73,6 +73,7 @@ test("the issuer freezes an account, voids its hold and forces a transfer", live
   await refused("not_owner", mint.void("ts-shield", { payer: "alice" }));
   await refused("not_frozen", mint.forceTransfer(100n, order));
   await assert.rejects(mint.forceTransfer(100n, { ...order, memo: undefined }), /needs a reason/);
+  await assert.rejects(mint.forceTransfer(100n, { ...order, memo: " \t" }), /needs a reason/);
   await assert.rejects(mint.freeze("alice", { debitsOnly: "no" }), /debitsOnly/);
   const done = [await mint.freeze("alice", { debitsOnly: true })];
   assert.deepEqual([(await bob.balance("alice")).status, (await bob.definition()).controls], ["debits_frozen", true]);
@@ -150,6 +151,11 @@ test("a cached asset survives take-overs", live, async (t) => {
   await assert.rejects(quipu.submitInstructions(bob.client, issue), /no longer the asset's issuer/);
   done.push(await bob.transfer(1n, { payee: "alice", id: "ts-4" }));
   assert.deepEqual(await paid(...done), ["transfer 1.00 bob", "transfer 2.00 mint", "transfer 1.00 mint"]);
+
+  await bob.open("bob/mint");
+  await mint.setIssuer("bob/mint");
+  await bob.acceptIssuer("bob/mint");
+  await refused("id_used", bob.issue(1n, { payee: "alice", id: "ts-4" }));
 });
 
 test("statements and histories are filtered and reversed across pages", live, async (t) => {

@@ -16,6 +16,7 @@ fn imported_payments_have_references_ids_for_each_payer_and_a_true_forecast() {
     let bank = Bank::open();
     check_statements(&bank);
     check_id_scopes(&bank);
+    check_equal_payments(&bank);
     check_forecast(&bank);
 }
 
@@ -54,6 +55,8 @@ fn check_statements(bank: &Bank) {
         (&format!("--since {second}"), "b c"),
         (&format!("--since 1960-01-01 --until {second} --reverse"), "a"),
         ("--since 2999-01-01", ""),
+        ("--until 9999-12-31", "a b c"),
+        (&format!("--since {}", second.replace('Z', "+01:00")), "a b c"),
         ("--memo RENT", "a c"),
         ("--reverse --memo RENT --limit 1", "c"),
         (&format!("--reverse --memo RENT --after {next}"), "a"),
@@ -102,6 +105,29 @@ fn check_id_scopes(bank: &Bank) {
     assert_eq!(bank.import("--id-scope owner", &two_owners), [1, 2, 0]);
     assert_eq!(bank.import("--exact-ids", &two_owners), [0, 3, 0]);
     assert_eq!(bank.balance("bob"), "8.00 + 0.00");
+
+    bank.ok("asset hold 1 --from development/y --to bob --id h --id-scope account --deadline 1h EUR!");
+    bank.fails(6, "asset post h --from development/y EUR! --key bob.key", "write y:h");
+    let usage = bank.fails(2, "asset void --dry-run", "--expired").err;
+    assert!(!usage.contains("<HOLD>"), "{usage}");
+}
+
+fn check_equal_payments(bank: &Bank) {
+    let first = "id,from,to,amount\ny:50,development/y,bob,1\n";
+    assert_eq!(bank.import("--exact-ids", first), [1, 0, 0]);
+    assert_eq!(
+        bank.import("--exact-ids", &format!("{first}50,development/y,bob,1\n")),
+        [1, 1, 0]
+    );
+
+    let batch = "--batch may --memo-column note --from alice --key alice.key";
+    assert_eq!(bank.import(batch, "to,amount,note\nbob,1,inv1\n"), [1, 0, 0]);
+    assert_eq!(
+        bank.import(batch, "to,amount,note\nbob,1,inv2\nbob,1,inv1\n"),
+        [1, 1, 0]
+    );
+    let statement = bank.ok("asset statement bob EUR! --memo inv");
+    assert_eq!(column(&statement["postings"], "memo"), "inv1 inv2");
 }
 
 fn check_forecast(bank: &Bank) {

@@ -10,6 +10,19 @@ fn the_issuer_freezes_an_account_and_pays_from_it() {
     let bank = Bank::open();
     bank.ok("namespace allow-controls cash");
     check_freezes(&bank);
+    check_that_a_transfer_is_no_earlier_issue(&bank);
+}
+
+fn check_that_a_transfer_is_no_earlier_issue(bank: &Bank) {
+    bank.ok("asset transfer 5 --to alice --id n1 EUR! --key bob.key");
+    bank.ok("asset open bob/mint EUR! --key bob.key");
+    bank.ok("asset set-issuer bob/mint EUR! --key mint.key");
+    bank.ok("asset accept-issuer EUR! --key bob.key");
+    bank.refuses(
+        "asset issue 5 --to alice --id n1 EUR! --key bob.key",
+        "id_used",
+        "from bob to alice",
+    );
 }
 
 fn check_consent(bank: &Bank) {
@@ -92,12 +105,19 @@ fn check_refunds(bank: &Bank) {
     bank.fails(6, &refund("sale"), "refunded in full");
     bank.ok("asset issue 1 --to bob --id sale EUR! --key mint.key");
     assert_eq!(bank.ok(&refund("sale --id rest"))["id"], rest["id"]);
-    bank.fails(2, &refund("sale"), "several payers");
+    bank.fails(2, &refund("sale"), "several owners");
     bank.ok(&refund("sale --to mint"));
 
     bank.ok("asset hold 5 --to bob --id h --deadline 1h EUR! --key alice.key");
     bank.ok("asset post h 4 --id posted EUR! --key bob.key");
-    bank.ok(&refund("posted"));
+    bank.ok("asset transfer 3 --to bob --id posted EUR! --key alice.key");
+    bank.fails(2, &refund("posted --to alice"), "--owner");
+    bank.ok(&refund("posted 4 --owner bob"));
+    bank.write(
+        "refund.json",
+        r#"[{"op": "refund", "original": "posted", "owner": "alice"}]"#,
+    );
+    bank.ok("tx apply refund.json --namespace cash --key bob.key");
     assert!(bank.text("asset statement alice EUR! --csv").ends_with(",,posted\n"));
     assert_eq!(bank.balance("alice"), "100.00 + 0.00");
 }
@@ -141,6 +161,7 @@ fn check_new_issuers(bank: &Bank) {
     bank.ok("asset void m EUR! --key bob.key");
     let with_id = format!("{accept} --id mine");
     let first = bank.ok(&with_id);
+    assert!(first["warnings"].to_string().contains("pays again"));
     for line in [accept, &with_id] {
         assert_eq!(bank.ok(line)["id"], first["id"]);
     }

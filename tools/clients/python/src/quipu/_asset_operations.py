@@ -1,6 +1,7 @@
 """Builds the operations of an asset's instructions."""
 
 import secrets
+from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple, TypeAlias
 
@@ -23,7 +24,7 @@ class _Stored(NamedTuple):
     owner: Owner
     kind: str
     content: Any
-    refunded: str
+    record: Any  # the node's response
 
 
 class AssetOperations:
@@ -54,9 +55,12 @@ class AssetOperations:
 
     def issue(self, amount: Amount, *, payee: str, id: str) -> list[Operation]:
         asset = self._asset(is_fresh=True)
-        if earlier := self._earlier_use(checked_name(id, "an id"), "transfer", asset):
-            # The guard also names the former issuer, so a node cannot invent one and have it debited.
-            asset = asset._replace(later_issuer=earlier.content.payer)
+        for earlier in self._earlier_uses(checked_name(id, "an id"), "transfer", asset):
+            payer, height = earlier.content.payer, int(earlier.record["version"]["height"])
+            if payer == asset.issuer or self._reader.was_issuer(payer, height):
+                # The guard also names the former issuer, so a node cannot invent one and have it debited.
+                asset = asset._replace(later_issuer=payer)
+                break
         payment = self._payment(amount, asset.issuer, payee, asset)
         return self._instruct(asset.issuer[0], id, ("transfer", payment), asset)
 
@@ -137,7 +141,7 @@ class AssetOperations:
     def _instruct_once(self, owner: Owner, id: str | None, action: _Action, asset: AssetState) -> list[Operation]:
         """For an `owner` that depends on the issuer. A repetition keeps the owner of the first call."""
         id = self._id(id, action)
-        earlier = self._earlier_use(id, action[0], asset)
+        earlier = next(self._earlier_uses(id, action[0], asset), None)
         return self._instruct(earlier.owner if earlier else owner, id, action, asset)
 
     def _as_issuer(self, id: str | None, action: _Action) -> list[Operation]:
@@ -153,11 +157,11 @@ class AssetOperations:
             return f"{kind_name(action[0])}-{secrets.token_hex(16)}"
         return f"{action[0]}-{blake3(verify.encode(verify.Instruction, (self._name, action))).hexdigest(16)}"
 
-    def _earlier_use(self, id: str, kind: str, asset: AssetState) -> _Stored | None:
-        """An instruction of the signer or its organisation with this id, if the asset has been taken over. The id may
+    def _earlier_uses(self, id: str, kind: str, asset: AssetState) -> Iterator[_Stored]:
+        """Instructions of the signer or its organisation with this id, if the asset has been taken over. The id may
         be unused for the new issuer, so the ledger alone would let a repetition pay twice."""
         owners = self._directory.signer() if asset.later_issuer and self._client.key else ()
-        return next(filter(None, (self._stored(owner, id, kind) for owner in owners)), None)
+        return filter(None, (self._stored(owner, id, kind) for owner in owners))
 
     def _account(self, text: str | None) -> Account:
         return (self._directory.signer()[0], None) if text is None else self._directory.account(text)
@@ -175,13 +179,14 @@ class AssetOperations:
         if record := read_instruction(self._client, self._namespace, owner, id):
             asset, (kind, content) = verify.decode(verify.Instruction, bytes.fromhex(record["value"]))
             if asset == self._name and kind in kinds:
-                return _Stored(owner, kind, content, record.get("refunded") or "0")
+                return _Stored(owner, kind, content, record)
         return None
 
     def _paid(self, owner: Owner, id: str) -> tuple[Any, str]:
         """The payment of a transfer or a post, and the sum of its refunds."""
         if stored := self._stored(owner, id, "transfer", "post"):
-            return stored.content.payment if stored.kind == "post" else stored.content, stored.refunded
+            payment = stored.content.payment if stored.kind == "post" else stored.content
+            return payment, stored.record.get("refunded") or "0"
         cause = f"{owner_text(owner)!r} has no transfer or post {id!r} in {self._name!r}"
         raise UnknownRecord("unknown_payment", f"{cause}; use the owner and the id that the statement shows")
 

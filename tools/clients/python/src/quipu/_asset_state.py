@@ -31,15 +31,23 @@ class AssetReader:
     def current(self) -> AssetState | None:
         """None if the asset is not defined."""
         self._read_at = time.monotonic()  # set first, so that concurrent calls of `cached` do not all read
-        if not (found := self._client.find(self._path)):
+        self._state = state = self._read()
+        return state
+
+    def was_issuer(self, account: Account, height: int) -> bool:
+        """Whether `account` was the issuer before or after this block."""
+        states = (self._read(at=at) for at in (height, height - 1))
+        return any(state and state.issuer == account for state in states)
+
+    def cached(self) -> AssetState | None:
+        """Like `current`, but it may be a few seconds old."""
+        return self._state if self._state and time.monotonic() - self._read_at <= _MAX_AGE else self.current()
+
+    def _read(self, **query: int) -> AssetState | None:
+        if not (found := self._client.find(self._path, **query)):
             return None
         # Only these bytes are guarded, so the decimal places and the issuer must come from them.
         definition = verify.decode(verify.Definition, bytes.fromhex(found["definition"]))
         record = found.get("issuer_record")
         issuer = verify.decode(verify.Account, bytes.fromhex(record)) if record else None
-        self._state = state = AssetState(definition, issuer, found.get("issued", "0"), found.get("controls", False))
-        return state
-
-    def cached(self) -> AssetState | None:
-        """Like `current`, but it may be a few seconds old."""
-        return self._state if self._state and time.monotonic() - self._read_at <= _MAX_AGE else self.current()
+        return AssetState(definition, issuer, found.get("issued", "0"), found.get("controls", False))

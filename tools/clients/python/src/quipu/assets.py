@@ -170,7 +170,7 @@ class Asset:
 
     def force_transfer(self, amount: Amount, *, payer: str, payee: str, id: str, **options: Unpack[Options]) -> Applied:
         """Pays from a frozen account. Only the issuer can, and `id` is among its ids. `memo` must state the reason."""
-        if not options.get("memo"):
+        if not quipu.as_bytes(options.get("memo") or "", "a memo").decode(errors="replace").strip():
             raise quipu.InvalidValue("a forced transfer needs a reason; pass it as memo")
         return submit(self.client, self.operations.force_transfer(amount, payer=payer, payee=payee, id=id), **options)
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_client::ReadOptions;
-use quipu_crypto::id::TimeMs;
+use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::asset::{
     Account, Amount, AmountError, AssetAction, AssetDefinition, Decimals, FreezeScope, Instruction, InstructionId,
     OpenHold, Payment,
@@ -12,7 +12,7 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Name};
 
 use super::context::AssetContext;
-use super::id_scope::IdScope;
+use super::id_scope::{self, IdScope};
 use super::prepared::Prepared;
 use super::refund::DraftRefund;
 use crate::error::CliError;
@@ -184,11 +184,32 @@ impl Draft {
             }
             _ => *made == prepared.instruction,
         };
-        let attempts = self.earlier_attempts(context).await?;
-        if let Some(attempt) = attempts.into_iter().find(|(_, made)| is_same(made)) {
-            (prepared.id, prepared.instruction) = attempt;
+        let mut attempts = self.earlier_attempts(context).await?;
+        attempts.retain(|(_, made)| is_same(made));
+        for (id, made) in attempts {
+            if made == prepared.instruction || self.was_issue(context, &id).await? {
+                (prepared.id, prepared.instruction) = (id, made);
+                break;
+            }
         }
         Ok(())
+    }
+
+    /// Whether the payer of the stored transfer `id` was the issuer before or after its block.
+    async fn was_issue(&self, context: &mut AssetContext<'_>, id: &InstructionId) -> Result<bool, CliError> {
+        let assets = context.assets(&self.namespace).await?;
+        let Some(stored) = assets.instruction(id).await? else {
+            return Ok(false);
+        };
+        let (asset, height) = (&stored.value.asset, stored.version.height);
+        let first = context.definition(&self.namespace, asset).await?.issuer;
+        for at in [height, Height(height.0.saturating_sub(1))] {
+            let later = assets.later_issuer(asset, Some(at)).await?;
+            if id_scope::payer(&stored.value) == Some(later.as_ref().unwrap_or(&first)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn resolve(
@@ -328,7 +349,11 @@ impl Draft {
             [found] => Ok(found.clone()),
             [] => {
                 let text = format!("there is no such open hold {hold}: it was posted or voided, or never placed");
-                let hint = format!("`quipu asset list --holds --namespace {namespace}` shows the open holds");
+                let label = payer.and_then(|payer| payer.label);
+                let scoped =
+                    label.map(|label| format!("if it was placed with --id-scope account, write {label}:{hold}; "));
+                let scoped = scoped.unwrap_or_default();
+                let hint = format!("{scoped}`quipu asset list --holds --namespace {namespace}` shows the open holds");
                 Err(CliError::refused(Detail::UnknownHold, text).hint(hint))
             }
             several => {

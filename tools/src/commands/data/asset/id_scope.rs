@@ -3,6 +3,8 @@
 //! A written id therefore has two forms, `ID` and `LABEL:ID`. Both are looked up before paying, so that a payment that
 //! is repeated with the other scope is not made twice.
 
+use std::collections::BTreeMap;
+
 use clap::ValueEnum;
 use quipu_client::Assets;
 use quipu_ledger::asset::{Account, AssetAction, Instruction, InstructionId};
@@ -55,7 +57,13 @@ pub(super) const fn payer(instruction: &Instruction) -> Option<&Account> {
 }
 
 /// Gives `prepared` the other form of the id `written`, if its payer's account has used only that one.
-pub(super) async fn adopt_used_form(assets: &Assets, prepared: &mut Prepared, written: &Name) -> Result<(), CliError> {
+/// `rows` are the instructions of the same import. An id that has paid one of them is not adopted.
+pub(super) async fn adopt_used_form(
+    assets: &Assets,
+    prepared: &mut Prepared,
+    written: &Name,
+    rows: &BTreeMap<InstructionId, Instruction>,
+) -> Result<(), CliError> {
     let forms = [IdScope::Owner, IdScope::Account].map(|scope| scope.apply(written, &prepared.instruction));
     let Some(id) = forms.into_iter().flatten().find(|id| *id != prepared.id.id) else {
         return Ok(());
@@ -64,11 +72,14 @@ pub(super) async fn adopt_used_form(assets: &Assets, prepared: &mut Prepared, wr
         id,
         ..prepared.id.clone()
     };
-    let is_used = async |id: &InstructionId| {
+    let made = async |id: &InstructionId| {
         let stored = assets.instruction(id).await;
-        stored.map(|stored| stored.is_some_and(|stored| payer(&stored.value) == payer(&prepared.instruction)))
+        stored.map(|stored| stored.filter(|stored| payer(&stored.value) == payer(&prepared.instruction)))
     };
-    if is_used(&other).await? && !is_used(&prepared.id).await? {
+    let is_unclaimed = made(&other)
+        .await?
+        .is_some_and(|it| rows.get(&other) != Some(&it.value));
+    if is_unclaimed && made(&prepared.id).await?.is_none() {
         prepared.id = other;
     }
     Ok(())

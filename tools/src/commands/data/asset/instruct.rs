@@ -55,7 +55,8 @@ struct StatedAssetArgs {
     /// With --offline: the asset's cap, if it has one.
     #[arg(long, value_name = "AMOUNT", requires = "issuer")]
     cap: Option<String>,
-    /// With --offline: the current issuer, if the asset has been taken over.
+    /// With --offline: the current issuer, if the asset has been taken over. Without it, `issue` spends the first
+    /// issuer's own money.
     #[arg(long, value_name = "ACCOUNT", requires = "issuer")]
     current_issuer: Option<String>,
 }
@@ -159,13 +160,13 @@ pub(crate) struct Post {
 #[derive(Args, Debug)]
 pub(crate) struct Void {
     /// The id of the hold.
-    #[arg(value_parser = read_name, required_unless_present = "expired")]
+    #[arg(value_parser = read_name, required_unless_present_any = ["expired", "dry_run"])]
     hold: Option<Name>,
     /// Void every hold whose deadline has passed, by the time of a fresh block.
     #[arg(long, conflicts_with_all = ["hold", "from", "id", "save", "offline"])]
     expired: bool,
     /// With --expired: list the holds, but send nothing.
-    #[arg(long, conflicts_with = "hold")]
+    #[arg(long, requires = "expired", conflicts_with_all = ["hold", "from", "id", "save", "offline"])]
     dry_run: bool,
     #[command(flatten)]
     filter: HoldArgs,
@@ -181,7 +182,10 @@ pub(crate) struct Refund {
     /// The amount to pay back (default: all that has not been refunded).
     #[arg(allow_negative_numbers = true)]
     amount: Option<String>,
-    /// The account to pay back. Needed if several payers have used the id, or if the payer has left the network.
+    /// The owner of the id, if several have used it: that of the payer for a transfer, and of the payee for a post.
+    #[arg(long)]
+    owner: Option<String>,
+    /// The account to pay back. Needed if the payer has left the network.
     #[arg(long, value_name = "ACCOUNT")]
     to: Option<String>,
     /// The account that received the payment (default with --offline: the sender's own).
@@ -421,6 +425,7 @@ impl Refund {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let action = DraftAction::Refund(DraftRefund {
             original: self.original.clone(),
+            owner: self.owner.clone(),
             asset: self.asset.clone(),
             from: self.from.clone(),
             to: self.to.clone(),

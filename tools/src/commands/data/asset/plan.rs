@@ -3,7 +3,7 @@
 //!
 //! The transaction has the claims for new owned keys first, then the user's steps, then each guard once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_client::protocol::TransactionStatus;
 use quipu_ledger::asset::{Account, AssetAction};
@@ -101,7 +101,13 @@ impl<'s> Plan<'s> {
                 }
                 let mut prepared = draft.prepare(context, &instructions_of(&self.steps)).await?;
                 if let Some(id) = draft.id.as_ref().filter(|_| !context.is_offline()) {
-                    id_scope::adopt_used_form(&context.assets(&draft.namespace).await?, &mut prepared, id).await?;
+                    id_scope::adopt_used_form(
+                        &context.assets(&draft.namespace).await?,
+                        &mut prepared,
+                        id,
+                        &BTreeMap::new(),
+                    )
+                    .await?;
                 }
                 context.check_namesake(draft, &prepared).await?;
                 (vec![prepared.to_put()], Some(prepared))
@@ -236,6 +242,8 @@ impl<'s> Plan<'s> {
             .any(|it| matches!(it.instruction.action, AssetAction::TakeOver { .. }))
         {
             warnings.insert("programs of earlier releases still name the first issuer, and issue from it".to_owned());
+            let ids = "each owner has its own ids, so repeating another owner's issue or forced transfer pays again";
+            warnings.insert(ids.to_owned());
         }
         warnings
     }

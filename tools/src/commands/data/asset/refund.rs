@@ -11,12 +11,15 @@ use super::draft::{Draft, read_amount};
 use super::owners::owners_in;
 use super::prepared::Prepared;
 use crate::error::CliError;
+use crate::rpc::claims::parse_owner;
 use crate::rpc::origin::short_list;
 
 /// A refund as the user writes it. `from` and `to` are the accounts of the refund, not those of the payment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DraftRefund {
     pub(crate) original: Name,
+    /// The owner of the id `original`.
+    pub(crate) owner: Option<String>,
     pub(crate) asset: Option<Name>,
     pub(crate) from: Option<String>,
     pub(crate) to: Option<String>,
@@ -76,7 +79,12 @@ impl DraftRefund {
         Ok((asset, AssetAction::Refund { original, payment }))
     }
 
-    /// Takes the payment for a transfer, whose id belongs to its payer.
+    fn stated_owner(&self, context: &AssetContext<'_>) -> Result<Option<Owner>, CliError> {
+        let parse = |text| parse_owner("the owner", text, &context.membership);
+        self.owner.as_deref().map(parse).transpose()
+    }
+
+    /// Unless the owner is stated, takes the payment for a transfer, whose id belongs to its payer.
     async fn resolve_offline(
         &self,
         draft: &Draft,
@@ -94,7 +102,8 @@ impl DraftRefund {
                 context.definition(&draft.namespace, asset).await?.decimals,
             )?,
         };
-        let (owner, id) = (payment.to.owner.clone(), self.original.clone());
+        let owner = self.stated_owner(context)?.unwrap_or_else(|| payment.to.owner.clone());
+        let id = self.original.clone();
         let original = InstructionId { owner, id };
         Ok((asset.clone(), AssetAction::Refund { original, payment }))
     }
@@ -110,11 +119,11 @@ impl DraftRefund {
         let (assets, name) = (context.assets(&draft.namespace).await?, &self.original);
         let account = |text: Option<&str>| text.map(|text| context.account(Some(text))).transpose();
         let (payer, payee) = (account(self.to.as_deref())?, account(self.from.as_deref())?);
-        let owners: BTreeSet<Owner> = match (&payer, known_owner) {
+        let owners: BTreeSet<Owner> = match (self.stated_owner(context)?, &payer, known_owner) {
+            (Some(owner), ..) | (None, None, Some(owner)) => [owner].into(),
             // The id of a post belongs to its payee.
-            (Some(payer), _) => context.represented().into_iter().chain([payer.owner.clone()]).collect(),
-            (None, Some(owner)) => [owner].into(),
-            (None, None) => owners_in(&context.membership).collect(),
+            (None, Some(payer), _) => context.represented().into_iter().chain([payer.owner.clone()]).collect(),
+            (None, None, None) => owners_in(&context.membership).collect(),
         };
         let read = async |owner| {
             let id = InstructionId {
@@ -139,10 +148,11 @@ impl DraftRefund {
             found.retain(pays_signer);
         }
         if found.len() > 1 {
-            let payers = short_list(&found, ", ", |it| context.show(&it.payment.from));
+            let owners = short_list(&found, ", ", |it| context.show_owner(&it.id.owner));
             return Err(
-                CliError::usage(format!("several payers have made a payment {name}: {payers}"))
-                    .hint("name the account to pay back with --to"),
+                CliError::usage(format!("several owners have a payment {name}: {owners}")).hint(
+                    "choose one with --owner: the id of a transfer is its payer's, and that of a post its payee's",
+                ),
             );
         }
         found.pop().ok_or_else(|| {

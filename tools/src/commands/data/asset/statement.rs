@@ -240,11 +240,17 @@ impl Page {
 
 /// Reads a date, or a time with its offset. No block is older than 1970.
 fn read_time(text: &str) -> Result<TimeMs, &'static str> {
-    let time = text
-        .parse::<jiff::Timestamp>()
-        .or_else(|_| format!("{text}T00:00:00Z").parse());
-    time.map(|time| TimeMs(time.as_millisecond().try_into().unwrap_or(0)))
-        .map_err(|_| "give a date such as 2030-01-31, or a time with its offset, such as 2030-01-31T17:00:00Z")
+    const EXPECTED: &str = "give a date such as 2030-01-31, or a time with its offset, such as 2030-01-31T17:00:00Z";
+    // A `jiff::Timestamp` ends before 9999-12-31, which often stands for "no end".
+    let pieces = jiff::fmt::temporal::Pieces::parse(text).map_err(|_| EXPECTED)?;
+    let offset = match pieces.time() {
+        Some(_) => pieces.to_numeric_offset().ok_or(EXPECTED)?,
+        None if pieces.time_zone_annotation().is_some() => return Err(EXPECTED),
+        None => jiff::tz::Offset::UTC,
+    };
+    let time = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+    let elapsed = time.duration_since(offset.to_datetime(jiff::Timestamp::UNIX_EPOCH));
+    Ok(TimeMs(elapsed.as_millis().try_into().unwrap_or(0)))
 }
 
 fn text_line([time, kind, amount, balance, held, counterparty, id, memo]: [&str; 8]) -> String {

@@ -163,13 +163,13 @@ impl<'a> PaymentFile<'a> {
         namespace: &Namespace,
     ) -> Result<(Vec<PaymentRow>, InputDiagnostics), CliError> {
         let (mut rows, mut index_of_id) = (Vec::<PaymentRow>::new(), BTreeMap::new());
-        let (ColumnArgs { batch, exact_ids, .. }, mut occurrences) = (self.columns, HashMap::new());
+        let ColumnArgs { batch, exact_ids, .. } = self.columns;
         let scope = self.columns.id_scope;
         for written in std::mem::take(&mut self.rows) {
-            let mut row = self.resolve(written, context, namespace).await?;
-            if let Some(batch) = batch {
-                row.prepared.id.id = ids::derive(batch, &row.prepared.instruction, &mut occurrences)?;
-                row.written_id = row.prepared.id.id.clone();
+            let row = self.resolve(written, context, namespace).await?;
+            if batch.is_some() {
+                rows.push(row);
+                continue;
             }
             let id = &row.written_id;
             let key = if *exact_ids {
@@ -199,12 +199,18 @@ impl<'a> PaymentFile<'a> {
                 }
             }
         }
+        if let Some(batch) = batch {
+            derive_ids(batch, &mut rows)?;
+        }
         let assets = context.assets(namespace).await?;
         if *exact_ids {
+            let labelled = rows.iter().filter(|row| row.payment.from.label.is_some());
+            let own =
+                BTreeMap::from_iter(labelled.map(|row| (row.prepared.id.clone(), row.prepared.instruction.clone())));
             for rows in rows.chunks_mut(CONCURRENT_READS) {
                 try_join_all(
                     rows.iter_mut()
-                        .map(|row| adopt_used_form(&assets, &mut row.prepared, &row.written_id)),
+                        .map(|row| adopt_used_form(&assets, &mut row.prepared, &row.written_id, &own)),
                 )
                 .await?;
             }
@@ -316,6 +322,17 @@ impl<'a> PaymentFile<'a> {
             }
         }
     }
+}
+
+/// Equal payments are numbered in the order of their memos, so that each keeps its id if the file is reordered.
+fn derive_ids(batch: &str, rows: &mut [PaymentRow]) -> Result<(), CliError> {
+    let (mut rows, mut occurrences) = (Vec::from_iter(rows), HashMap::new());
+    rows.sort_by(|a, b| a.memo.cmp(&b.memo));
+    for row in rows {
+        row.prepared.id.id = ids::derive(batch, &row.prepared.instruction, &mut occurrences)?;
+        row.written_id = row.prepared.id.id.clone();
+    }
+    Ok(())
 }
 
 impl ColumnArgs {

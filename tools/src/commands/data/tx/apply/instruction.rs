@@ -77,6 +77,7 @@ impl NamedFields<'_> {
             "post" => DraftAction::Post(self.hold()?, self.optional("amount")),
             "refund" => DraftAction::Refund(DraftRefund {
                 original: read_name(&self.required("original")?)?,
+                owner: self.optional("owner"),
                 asset: self.optional("asset").as_deref().map(read_name).transpose()?,
                 from: self.optional("from"),
                 to: self.optional("to"),
