@@ -70,6 +70,7 @@
 //! | `applications` | [`policy`], [`asset`] | Namespace policies and assets |
 //! | | [`link`], [`intent`], [`step`] | Light clients of other ledgers, atomic transactions across them, and their transactions |
 //! | | [`shard`] | Namespaces that are spread over linked ledgers, and the moves of their buckets |
+//! | | [`rule_list`], [`cel`] | The application rules of a namespace, and their language |
 //! | `execution` | [`governance`] | Protocol levels, and the requests that change them |
 //! | | [`recorded`] | Blocks with their recorded outcomes, and following a chain of them without executing it |
 //! | | [`execute`] | The effects of a block |
@@ -137,7 +138,7 @@ mod execution;
 mod proofs;
 mod storage;
 
-pub use crate::applications::{asset, intent, link, policy, shard, step};
+pub use crate::applications::{asset, cel, intent, link, policy, rule_list, shard, step};
 pub use crate::chain::{
     block, certificate, membership, operation, quorum, range, recovery, result, rules, state, system, transaction,
     vote, voter_set,

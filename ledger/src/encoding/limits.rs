@@ -86,7 +86,7 @@ pub const BLOCK_BATCH_BYTES: usize = 2 * 1024 * 1024;
 
 /// The maximum length of a namespace that has a policy. It leaves room for the longest suffix of a companion.
 pub const MAX_POLICY_NAMESPACE_BYTES: usize = MAX_NAMESPACE_BYTES - ".balance".len();
-/// The maximum length of an owner's or an asset's name, an account's label, or an instruction's id.
+/// The maximum length of an owner's or an asset's name, an account's label, an instruction's id, or a rule's name.
 pub const MAX_NAME_BYTES: usize = 64;
 /// The maximum length of an encoded key or value in an assets namespace or its companion.
 pub const MAX_ASSET_RECORD_BYTES: usize = 512;
@@ -114,6 +114,19 @@ pub const MAX_SHARDED_VALUE_BYTES: usize = 128 * 1024;
 /// The maximum size of the encoded operations that carry a batch of a move. It leaves the target room for any proof.
 pub const MAX_BATCH_BYTES: usize = 200 * 1024;
 
+/// The maximum number of application rules of a namespace.
+pub const MAX_RULES: usize = 64;
+/// The maximum size of an encoded rule list in bytes.
+pub const MAX_RULE_LIST_BYTES: usize = 32 * 1024;
+/// The maximum length of a rule's message in bytes.
+pub const MAX_RULE_MESSAGE_BYTES: usize = 256;
+/// The evaluation steps that the rules of any transaction may take.
+pub const RULE_BASE_STEPS: u64 = 1_000;
+/// The further steps for each byte of the transaction's keys and put values.
+pub const RULE_STEPS_PER_BYTE: u64 = 4;
+
+// A request has its rule list twice, and needs room for its approvals.
+const _: () = assert!(4 * MAX_RULE_LIST_BYTES <= MAX_TRANSACTION_BYTES);
 // A move also has a proof and its shard record twice. The two records together are smaller than the largest proof.
 const _: () = assert!(MAX_BATCH_BYTES + 2 * MAX_LINK_PROOF_BYTES + 4096 < MAX_TRANSACTION_BYTES);
 const _: () = assert!(MAX_SHARDED_VALUE_BYTES + 4 * MAX_KEY_BYTES < MAX_BATCH_BYTES);

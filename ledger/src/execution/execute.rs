@@ -10,12 +10,14 @@
 
 mod access;
 mod cell;
+mod checks;
 mod governed;
 mod locks;
 mod parallel;
 mod plan;
 mod rights;
 mod rule;
+mod rule_cache;
 mod system;
 mod trial;
 
@@ -35,6 +37,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{TimeMs, TransactionId};
 use quipu_crypto::lthash::LtHash;
 pub use rights::{check_admissible, check_rights};
+pub use rule_cache::RuleCache;
 
 use crate::chain::block::{Block, ExecutionCommitment};
 pub use crate::chain::change::{KeyChange, KeyWrite};

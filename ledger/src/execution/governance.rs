@@ -11,6 +11,7 @@
 //! | `link/NETWORK`, `contact/NETWORK` | A [`Link`](crate::link::Link) and its contact | Puts that follow a request |
 //! | `linked` | Nothing. It shows that writes must check for locks. | A put that follows a request |
 //! | `controls/NAME` | Nothing. It allows freezes and ordered transfers in `NAME`. | A put that follows a request |
+//! | `rules/NAME` | The [`RuleList`](crate::rule_list::RuleList) of `NAME` | A put that follows a request |
 //!
 //! The rules and encodings of a level never change, because chains have been executed by them.
 
@@ -50,8 +51,10 @@ impl Level {
     pub const SHARDS: Self = Self(3);
     /// Adds freezes, ordered transfers, closed accounts, refunds and the change of an issuer.
     pub const PAYMENTS: Self = Self(4);
+    /// Adds application rules.
+    pub const RULES: Self = Self(5);
     /// The highest level that [`execute_governed`](crate::execute::execute_governed) implements.
-    pub const HIGHEST: Self = Self::PAYMENTS;
+    pub const HIGHEST: Self = Self::RULES;
 }
 
 impl fmt::Display for Level {
@@ -69,6 +72,8 @@ pub struct Governance {
     is_upgradable: bool,
     namespaces: BTreeMap<Namespace, NamespaceKind>,
     pub(crate) links: LinkState,
+    /// The namespaces that have a rule list. The lists themselves are read from the state.
+    pub(crate) with_rules: BTreeSet<Namespace>,
 }
 
 /// What links add to the rules of ordinary transactions.
@@ -110,6 +115,7 @@ impl Governance {
             is_upgradable: true,
             namespaces: BTreeMap::new(),
             links: LinkState::default(),
+            with_rules: BTreeSet::new(),
         };
         governance.on_membership(membership);
         governance
@@ -123,6 +129,7 @@ impl Governance {
             is_upgradable: true,
             namespaces: BTreeMap::from([(system_namespace(), NamespaceKind::System)]),
             links: LinkState::default(),
+            with_rules: BTreeSet::new(),
         }
     }
 
@@ -133,6 +140,7 @@ impl Governance {
             is_upgradable,
             namespaces: BTreeMap::new(),
             links: LinkState::default(),
+            with_rules: BTreeSet::new(),
         };
         if level > Level::INITIAL {
             governance.on_upgrade(level);
@@ -171,6 +179,17 @@ impl Governance {
     #[must_use]
     pub fn is_sharded(&self, namespace: &Namespace) -> bool {
         self.links.sharded.contains(namespace)
+    }
+
+    /// Whether `namespace` has a list of application rules, which may be empty.
+    #[must_use]
+    pub fn has_rules(&self, namespace: &Namespace) -> bool {
+        self.with_rules.contains(namespace)
+    }
+
+    /// Every namespace that [has rules](Self::has_rules), sorted by name.
+    pub fn namespaces_with_rules(&self) -> impl Iterator<Item = &Namespace> {
+        self.with_rules.iter()
     }
 
     /// The policy of `namespace`, if it has one.
@@ -212,6 +231,7 @@ impl Governance {
             Some(GovernanceAction::SetPolicy(namespace, policy)) => self.on_policy(&namespace, policy),
             Some(GovernanceAction::Link(..)) => self.links.is_linked = true,
             Some(GovernanceAction::Shard(namespace, ..)) => self.links.sharded.extend([namespace]),
+            Some(GovernanceAction::SetRules(namespace, _)) => self.with_rules.extend([namespace]),
             _ => {}
         }
     }

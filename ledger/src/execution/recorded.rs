@@ -4,6 +4,7 @@
 //! An archive can therefore be written, cut into segments and read without executing a transaction. The outcomes are
 //! claims: a header's execution commitment shows that the voters agreed on them, and only execution that they are true.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use quipu_crypto::hash::{Context, Hash};
@@ -206,7 +207,7 @@ impl ChainContext {
         self.results_chain
     }
 
-    /// A [`ContextRecord`], followed by the [`LinkState`] unless that is the default.
+    /// A [`ContextRecord`], the [`LinkState`] and the namespaces with rules. Trailing defaults are left out.
     fn record(&self, membership_block: impl Serialize) -> Vec<u8> {
         let (policies, links) = (self.governance.policies(), &self.governance.links);
         let record = ContextRecord {
@@ -218,7 +219,9 @@ impl ChainContext {
             policies: policies.map(|(name, policy)| (name.clone(), policy)).collect(),
             results_chain: self.results_chain,
         };
-        if *links == LinkState::default() {
+        if !self.governance.with_rules.is_empty() {
+            codec::encode(&(record, links, &self.governance.with_rules))
+        } else if *links == LinkState::default() {
             codec::encode(&record)
         } else {
             codec::encode(&(record, links))
@@ -244,18 +247,23 @@ impl ChainContext {
     /// # Errors
     /// If the bytes are malformed or contradict each other.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        let (record, links): (ContextRecord<ByteBuf>, LinkState) = match codec::decode(bytes, MAX_CONTEXT_BYTES) {
-            Ok(record) => (record, LinkState::default()),
-            Err(error) => codec::decode(bytes, MAX_CONTEXT_BYTES)
-                .ok()
-                .filter(|(_, links)| *links != LinkState::default())
-                .ok_or(error)?,
+        let with_links = || {
+            let (record, links) = codec::decode(bytes, MAX_CONTEXT_BYTES).ok()?;
+            (LinkState::default() != links).then_some((record, links, BTreeSet::new()))
+        };
+        let with_rules = || {
+            let (record, links, names): (_, _, BTreeSet<Namespace>) = codec::decode(bytes, MAX_CONTEXT_BYTES).ok()?;
+            (!names.is_empty()).then_some((record, links, names))
+        };
+        let (record, links, names): (ContextRecord<ByteBuf>, _, _) = match codec::decode(bytes, MAX_CONTEXT_BYTES) {
+            Ok(record) => (record, LinkState::default(), BTreeSet::new()),
+            Err(error) => with_links().or_else(with_rules).ok_or(error)?,
         };
         let membership_block = Block::decode(&record.membership_block).map_err(|_| DecodeError::Malformed)?;
         let hash = record.header.hash();
         let tip = ChainTip::restore(record.header, hash, record.frontier, &membership_block);
         let mut governance = Governance::restore(record.level, record.is_upgradable, &record.policies);
-        governance.links = links;
+        (governance.links, governance.with_rules) = (links, names);
         let listed = record.policies.iter().map(|(namespace, policy)| (namespace, *policy));
         if !governance.policies().eq(listed) {
             return Err(DecodeError::NotCanonical);

@@ -1,8 +1,9 @@
 //! The stage `list`: one task for each segment, unless the archive is of another network.
 
-use quipu_archive::{Archive, ArchiveError};
+use quipu_archive::{Archive, ArchiveError, SegmentReader};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
+use quipu_ledger::recorded::ChainContext;
 use quipu_ledger::verify::{self, AuditFinding, BlockSource, Level, RawBlock, VerifyOptions};
 use serde::{Deserialize, Serialize};
 
@@ -10,11 +11,14 @@ use super::finding::{Finding, Findings};
 use super::packet::{COORDINATOR, Output, Packet};
 use super::{AuditError, Job};
 
-/// What the names of the segments tell.
+/// What the names of the segments and the end of the archive tell.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct ArchiveSummary {
     /// The number of tasks.
     pub(super) segments: u32,
+    /// Whether the shuffle carries all values, and not only their hashes. An application rule can read any value, even
+    /// one that is older than the rule.
+    pub(super) whole_values: bool,
     /// Why there are no further tasks, unless the archive ends there.
     pub(super) stop: Option<Finding>,
     pub(super) strays: Vec<Finding>,
@@ -51,18 +55,43 @@ fn send_tasks(job: &Job, archive: &Archive, output: &mut Output<'_>) -> Result<A
     if let Some(finding) = check_genesis(job, first.block())? {
         return Ok(stopped(finding));
     }
+    let whole_values = match listing
+        .contiguous()
+        .last()
+        .map(|entry| ends_with_rules(archive, entry.name.last))
+    {
+        Some(Ok(has_rules)) => has_rules,
+        // `map` reports what is wrong with the segment.
+        _ => true,
+    };
     let mut segments = 0_u32;
     for entry in listing.contiguous() {
-        output.send(segments, &Packet::Task(entry.name.first, entry.name.last))?;
+        output.send(segments, &Packet::Task(entry.name.first, entry.name.last, whole_values))?;
         segments = segments.saturating_add(1);
     }
     let mut strays = Findings::new(job.options.max_findings);
     strays.extend(listing.strays.into_iter().map(Finding::from));
     Ok(ArchiveSummary {
         segments,
+        whole_values,
         stop: listing.gaps.into_iter().next().map(Finding::from),
         strays: strays.into_list(),
     })
+}
+
+/// Whether the segment that ends at `last` claims that the chain has ever had application rules. `plan` checks that.
+fn ends_with_rules(archive: &Archive, last: Height) -> Result<bool, ArchiveError> {
+    let mut reader = SegmentReader::new(archive.segment(last)?)?;
+    while !reader.context().is_some_and(has_rules) {
+        if reader.next_block()?.is_none() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+pub(super) fn has_rules(context: &ChainContext) -> bool {
+    context.governance().namespaces_with_rules().next().is_some()
 }
 
 /// The verifier's finding about `block` as block 0, if it has one.

@@ -18,7 +18,7 @@ use self::batch::{Batch, Batches, MappedBlock};
 use super::finding::{Finding, Stop};
 use super::packet::{Balance, COORDINATOR, Input, Output, Packet, UNEXPECTED};
 use super::row::{BlockInput, Events};
-use super::{AuditError, Job, pipeline};
+use super::{AuditError, Job, list, pipeline};
 
 /// What `plan` needs of a segment.
 #[derive(Default, Serialize, Deserialize)]
@@ -54,6 +54,7 @@ pub(super) struct ValidEnd {
     pub(super) context: Hash,
     pub(super) level: Level,
     pub(super) is_shard: bool,
+    pub(super) has_rules: bool,
     /// Whether the network makes certificates.
     pub(super) has_certificates: bool,
 }
@@ -84,7 +85,7 @@ struct RecoveryFields {
 
 pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> Result<(), AuditError> {
     for packet in input {
-        let Packet::Task(first, last) = packet? else {
+        let Packet::Task(first, last, whole_values) = packet? else {
             return Err(UNEXPECTED);
         };
         let mut mapper = Mapper {
@@ -98,7 +99,7 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
                 ..SegmentSummary::default()
             },
         };
-        let ended = mapper.map_segment();
+        let ended = mapper.map_segment(whole_values);
         let mut summary = mapper.summary;
         summary.stop = match ended {
             Ok(()) => None,
@@ -150,12 +151,12 @@ struct Mapper<'m, 'o> {
 }
 
 impl Mapper<'_, '_> {
-    fn map_segment(&mut self) -> Result<(), Ended> {
+    fn map_segment(&mut self, whole_values: bool) -> Result<(), Ended> {
         let mut reader = SegmentReader::new(self.job.archive()?.segment(self.summary.last)?)?;
         self.context = reader.context().cloned();
         self.summary.start = self.context.as_ref().map(ChainContext::digest);
         let batches = Batches::new(self.job, &mut reader, self.summary.last)?;
-        pipeline::run(batches, Batch::map, |batch| self.accept(batch))?;
+        pipeline::run(batches, |batch| batch.map(whole_values), |batch| self.accept(batch))?;
         if reader.certificate().is_some() {
             self.on_certified(Some(self.summary.last));
         }
@@ -230,6 +231,7 @@ impl Mapper<'_, '_> {
             context: digest,
             level: after.governance().level(),
             is_shard: after.governance().is_shard(),
+            has_rules: list::has_rules(&after),
             has_certificates: after.tip().membership().parameters.certificates,
         });
         self.context = Some(after);

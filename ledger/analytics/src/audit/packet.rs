@@ -24,12 +24,12 @@ pub const MAX_PACKET_BYTES: usize = 4 * 1024 * 1024;
 /// How many bytes of rows a task buffers for all partitions together, roughly.
 const BUFFERED_BYTES: usize = 16 * 1024 * 1024;
 /// The first byte of every packet. It changes whenever the stages of two versions cannot work together.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Packet {
-    /// From `list` to `map`: the first and the last block of a segment.
-    Task(Height, Height),
+    /// From `list` to `map`: the first and the last block of a segment, and [`ArchiveSummary::whole_values`].
+    Task(Height, Height, bool),
     /// From `list` to `plan`.
     Archive(ArchiveSummary),
     /// From `map` to `plan`.

@@ -22,6 +22,9 @@ pub(super) struct Plan {
     partitions: u16,
     /// The last valid block, if there is one. The rows of later blocks are ignored.
     pub(super) end: Option<ValidEnd>,
+    /// Whether the last segment has concealed that the chain has rules, so that the shuffle lacks values that they read.
+    /// That segment is then not part of the chain, and `stop` is set.
+    pub(super) lacks_values: bool,
     pub(super) transactions: u64,
     pub(super) certified: Option<Height>,
     pub(super) on_trust: u64,
@@ -89,6 +92,10 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
     }
     if count != archive.segments || awaited_probes > 0 {
         return Err(INCOMPLETE);
+    }
+    if let Some(end) = plan.end.filter(|end| end.has_rules && !archive.whole_values) {
+        plan.stop.as_ref().ok_or(AuditError::Changed(end.height))?;
+        plan.lacks_values = true;
     }
     plan.stop = plan.stop.or(archive.stop.map(Stop::Finding));
     plan.strays = archive.strays;

@@ -4,10 +4,12 @@ mod known_state;
 
 use std::cell::Cell;
 use std::iter::Peekable;
+use std::sync::Arc;
 
 use quipu_archive::{ArchiveError, Segment, SegmentReader, wrong_results_chain};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
+use quipu_ledger::execute::RuleCache;
 use quipu_ledger::recorded::{ChainContext, RecordedBlock};
 
 pub(super) use self::known_state::KnownState;
@@ -28,6 +30,7 @@ pub(super) fn run(job: &Job, input: &mut Input<'_>, output: &mut Output<'_>) -> 
         rows: sorter.finish().map_err(AuditError::Scratch)?.peekable(),
         reader: None,
         has_failed: false,
+        rule_cache: Arc::default(),
     };
     let mut replayer = Replayer {
         job,
@@ -116,6 +119,7 @@ struct Blocks<'b> {
     reader: Option<SegmentReader>,
     /// Reading ends at the first error, because each further attempt could wait for storage that is down.
     has_failed: bool,
+    rule_cache: Arc<RuleCache>,
 }
 
 impl Blocks<'_> {
@@ -125,6 +129,8 @@ impl Blocks<'_> {
             return Ok(None);
         };
         let (height, mut inputs) = (row::input_height(&key)?, Inputs::default());
+        inputs.state.rule_cache = Some(Arc::clone(&self.rule_cache));
+        inputs.state.lacks_values = self.plan.lacks_values;
         inputs.add(packet::decode(&value)?);
         while let Some(row) = self.rows.next_if(|row| !matches!(row, Ok((next, _)) if *next != key)) {
             inputs.add(packet::decode(&row.map_err(AuditError::Scratch)?.1)?);

@@ -53,7 +53,7 @@ pub(super) struct Value {
     pub(super) version: Version,
     /// The value itself if `is_whole`, and otherwise its stand-in in the state digest.
     pub(super) bytes: ByteBuf,
-    /// Whether policies read the value.
+    /// Whether policies or application rules can read the value.
     pub(super) is_whole: bool,
 }
 

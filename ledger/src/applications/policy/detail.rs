@@ -5,7 +5,7 @@ use serde::de::value::{Error, StrDeserializer};
 
 use crate::chain::result::Reason;
 
-/// Why a policy or the system namespace refused an operation.
+/// Why a policy, a rule or the system namespace refused an operation.
 ///
 /// The chain records only the [`Reason`], which released clients understand. Receipts therefore do not cover the
 /// detail.
@@ -141,6 +141,10 @@ pub enum Detail {
     ExceedsPayment,
     #[error("the issuer has open holds, or not the balance that the take-over states")]
     IssuerMismatch,
+    #[error("a rule of the namespace refuses the write")]
+    RuleFailed,
+    #[error("a rule reads a key that the transaction does not name; add a require for that key")]
+    UndeclaredRead,
 }
 
 impl Detail {
@@ -210,6 +214,8 @@ impl Detail {
             Self::RefundMismatch => "refund_mismatch",
             Self::ExceedsPayment => "exceeds_payment",
             Self::IssuerMismatch => "issuer_mismatch",
+            Self::RuleFailed => "rule_failed",
+            Self::UndeclaredRead => "undeclared_read",
         }
     }
 

@@ -74,8 +74,17 @@ impl Owner {
     #[must_use]
     pub fn to_text(&self, membership: &Membership) -> String {
         let name = self.name().as_str();
+        if Self::parse(name, membership).as_ref() == Ok(self) {
+            name.to_owned()
+        } else {
+            self.qualified_name()
+        }
+    }
+
+    /// `member:NAME` or `organisation:NAME`, unescaped.
+    pub(crate) fn qualified_name(&self) -> String {
+        let name = self.name().as_str();
         match self {
-            _ if Self::parse(name, membership).as_ref() == Ok(self) => name.to_owned(),
             Self::Member(_) => format!("{MEMBER_PREFIX}{name}"),
             Self::Organisation(_) => format!("{ORGANISATION_PREFIX}{name}"),
         }

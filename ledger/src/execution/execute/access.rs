@@ -7,10 +7,12 @@ use std::convert::Infallible;
 use super::governed::plan_rules;
 use super::{ExecuteError, GovernedView, ReplayKey, StateView};
 use crate::applications::asset::{BalanceChange, RecordChange};
+use crate::applications::rule_list::RuleList;
 use crate::chain::membership::Membership;
 use crate::chain::operation::{Operation, Version};
 use crate::chain::result::Outcome;
 use crate::chain::state::{DigestMode, PriorValue, StateKey};
+use crate::chain::system::system_key;
 use crate::execution::governance::{Governance, NamespaceKind};
 use crate::execution::recorded::RecordedBlock;
 
@@ -41,7 +43,8 @@ pub struct RecordedWrite<'b> {
 /// What a write does to its key.
 #[derive(Debug)]
 pub enum Change<'b> {
-    /// Sets a value that only conditions can read, for which its stand-in in the state digest suffices.
+    /// Sets a value that no policy reads. Its stand-in in the state digest suffices, unless the chain ever gets
+    /// application rules, which can read any value.
     Put(&'b [u8]),
     /// Sets a value that policies read.
     PutRecord(Cow<'b, [u8]>),
@@ -63,8 +66,16 @@ impl<'b> BlockAccesses<'b> {
     ) -> Result<Self, ExecuteError<Infallible>> {
         let probe = EmptinessProbe::default();
         let (rules, _) = plan_rules(&probe, recorded.block(), membership, governance)?;
-        let mut rules = rules.operations.iter().peekable();
         let mut accesses = Self::default();
+        for namespace in rules.checked_namespaces(recorded.block()) {
+            accesses.reads.push(system_key(&RuleList::key(namespace)));
+        }
+        for declaring in rules.all_declaring(recorded.block()) {
+            accesses
+                .reads
+                .push(StateKey::new(declaring.namespace(), declaring.key()));
+        }
+        let mut rules = rules.operations.iter().peekable();
         for (index, (position, transaction, outcome)) in recorded.transactions().enumerate() {
             let height = recorded.height();
             let mut write = |key, change| {

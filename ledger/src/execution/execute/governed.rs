@@ -1,11 +1,17 @@
-//! Execution at the chain's protocol level: upgrades, governance requests and namespace policies.
+//! Execution at the chain's protocol level: upgrades, governance requests, namespace policies and application rules.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
 
 use super::cell::KeyCell;
-use super::plan::{BlockRules, RuledOperation, UpgradeOutcome};
+use super::checks::{BlockChecks, load_list, load_value};
+use super::plan::{BlockOutput, BlockRules, RuledOperation, UpgradeOutcome};
 use super::rule::{Rule, RuleContext};
 use super::system::SystemRule;
-use super::{Effects, KeyChange, KeyWrite, Parallelism, Sequential, StateView, collect_effects, run};
+use super::{Effects, KeyChange, KeyWrite, Parallelism, RuleCache, Sequential, StateView, collect_effects, run};
 use crate::applications::policy::Detail;
+use crate::applications::rule_list::DetailText;
 use crate::chain::block::Block;
 use crate::chain::membership::Membership;
 use crate::chain::operation::Version;
@@ -27,6 +33,11 @@ pub trait GovernedView: StateView {
     /// # Errors
     /// If the state cannot be read.
     fn has_prefix(&self, prefix: &StateKey) -> Result<bool, Self::Error>;
+
+    /// The cache for application rules. Without one, each block compiles the lists that it needs.
+    fn rule_cache(&self) -> Option<&RuleCache> {
+        None
+    }
 }
 
 /// Why a block was not executed. None of these means that the block is invalid.
@@ -54,6 +65,9 @@ pub struct GovernedEffects<'b> {
     pub computed: Vec<ComputedChange>,
     /// The position and the precise cause of each transaction that a policy refused, in block order.
     pub details: Vec<(u32, Detail)>,
+    /// The position and the rule of each refusal by an application rule, in block order. This includes an applied step
+    /// that refuses an intent because of a rule.
+    pub rule_details: Vec<(u32, DetailText)>,
     /// What is in force from the next block on, if the block changes it.
     pub governance: Option<Governance>,
 }
@@ -110,9 +124,9 @@ where
     V::Error: Send,
 {
     let (rules, level) = plan_rules(view, block, membership, governance)?;
-    let digest_mode = block.header().digesting();
-    let load = |cells: &mut [KeyCell<'b>], read: &[usize]| load_whole_values(view, digest_mode, cells, read);
-    let mut output = run(pool, view, block, membership, &rules, load)?;
+    let requests = rules.operations.iter().filter(|ruled| ruled.rule.is_request());
+    let requests: Vec<usize> = requests.map(|ruled| ruled.transaction).collect();
+    let mut output = run_governed(pool, view, block, membership, rules)?;
 
     let mut next = None;
     if block.membership().is_some() {
@@ -121,9 +135,9 @@ where
     if level > governance.level() {
         next.get_or_insert_with(|| governance.clone()).on_upgrade(level);
     }
-    for ruled in rules.operations.iter().filter(|ruled| ruled.rule.is_request()) {
-        if let Some(transaction) = block.transactions().get(ruled.transaction)
-            && let Some(output) = output.outputs.get(ruled.transaction)
+    for index in requests {
+        if let Some(transaction) = block.transactions().get(index)
+            && let Some(output) = output.outputs.get(index)
             && output.result.outcome == Outcome::Applied
         {
             next.get_or_insert_with(|| governance.clone())
@@ -140,7 +154,10 @@ where
     });
     let details = (0..).zip(&output.outputs);
     let details = details.filter_map(|(position, transaction)| Some((position, transaction.detail?)));
+    let rule_details = (0..).zip(&output.outputs);
+    let rule_details = rule_details.filter_map(|(position, output)| Some((position, *output.rule_detail.clone()?)));
     Ok(GovernedEffects {
+        rule_details: rule_details.collect(),
         details: details.collect(),
         computed: computed.collect(),
         governance: next.filter(|next| next != governance),
@@ -168,13 +185,55 @@ where
 {
     let (mut rules, _) = plan_rules(view, block, membership, governance)?;
     rules.outcomes_only = true;
-    let digest_mode = block.header().digesting();
-    let load = |cells: &mut [KeyCell<'b>], read: &[usize]| load_whole_values(view, digest_mode, cells, read);
-    let outputs = run(&Sequential, view, block, membership, &rules, load)?.outputs;
+    let outputs = run_governed(&Sequential, view, block, membership, rules)?.outputs;
     Ok(outputs
         .iter()
         .map(|output| (output.result.outcome, output.detail))
         .collect())
+}
+
+/// Runs a planned block, with the whole values that its policies and application rules read from `view`.
+fn run_governed<'b, V>(
+    pool: &impl Parallelism,
+    view: &V,
+    block: &'b Block,
+    membership: &'b Membership,
+    rules: BlockRules<'_>,
+) -> Result<BlockOutput<'b>, ExecuteError<V::Error>>
+where
+    V: GovernedView + Sync,
+    V::Error: Send,
+{
+    let (digest_mode, own_cache) = (block.header().digesting(), RuleCache::default());
+    let cache = view.rule_cache().unwrap_or(&own_cache);
+    let mut lists = BTreeMap::new();
+    for namespace in rules.checked_namespaces(block) {
+        lists.insert(namespace.clone(), load_list(view, cache, digest_mode, namespace)?);
+    }
+    // A failed read is this node's own fault, so it must stop the block and not become a transaction's outcome.
+    let failed_read = Mutex::new(None);
+    let load = &|key: &StateKey, prior: &PriorValue| {
+        let loaded = load_value(view, digest_mode, key, prior);
+        loaded.map_err(|error| *failed_read.lock() = Some(error)).ok()
+    };
+    let governance = rules.governance.filter(|_| !lists.is_empty());
+    let checks = governance.map(|governance| BlockChecks {
+        lists,
+        governance,
+        cache,
+        load,
+        digest_mode,
+    });
+    let load_records = |cells: &mut [KeyCell<'b>], read: &[usize]| load_whole_values(view, digest_mode, cells, read);
+    let output = run(
+        pool,
+        view,
+        block,
+        membership,
+        &BlockRules { checks, ..rules },
+        load_records,
+    )?;
+    failed_read.into_inner().map_or(Ok(output), Err)
 }
 
 /// Finds the block's upgrades and the rule of each operation. Also returns the level after the block.

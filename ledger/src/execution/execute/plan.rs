@@ -13,11 +13,13 @@ use quipu_crypto::lthash::LtHash;
 
 use super::ReplayKey;
 use super::cell::{KeyCell, KeyCells, NewValue, WriteBuffer};
+use super::checks::{BlockChecks, TransactionChecks};
 use super::locks::{LockRequest, Mode};
 use super::rights::{Failure, permitted_sender};
 use super::rule::{Rule, RuleContext};
-use super::trial::Trial;
+use super::trial::{Trial, cell_of};
 use crate::applications::policy::Detail;
+use crate::applications::rule_list::DetailText;
 use crate::chain::block::Block;
 use crate::chain::membership::{Member, Membership};
 use crate::chain::operation::{Operation, Version};
@@ -36,6 +38,8 @@ pub(super) struct BlockRules<'g> {
     pub(super) upgrades: Vec<(usize, UpgradeOutcome)>,
     /// Whether the caller needs only the outcomes, so that the state hash can be skipped.
     pub(super) outcomes_only: bool,
+    /// `None` unless the block writes in a namespace that has application rules.
+    pub(super) checks: Option<BlockChecks<'g>>,
 }
 
 /// The rule of one operation.
@@ -134,6 +138,8 @@ pub(super) struct PlannedTransaction<'b> {
 pub(super) struct TransactionOutput {
     pub(super) result: TransactionResult,
     pub(super) detail: Option<Detail>,
+    /// The application rule that refused the transaction, or for which it refuses an intent.
+    pub(super) rule_detail: Option<Box<DetailText>>,
 }
 
 /// The transactions' outputs in block order, the cells, and the difference of the state hash.
@@ -289,24 +295,71 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         cells: &mut impl KeyCells<'b>,
         buffer: &mut WriteBuffer<'b>,
     ) -> TransactionOutput {
+        let mut checks = self
+            .rules
+            .checks
+            .as_ref()
+            .and_then(|block| self.checks_of(planned, block));
         let failure = match planned.early_failure {
             Some(reason) => Some(reason.into()),
-            None => self.check_and_apply(planned, cells, buffer).err(),
+            None => self.check_and_apply(planned, checks.as_mut(), cells, buffer).err(),
         };
         let result = TransactionResult {
             id: planned.transaction.id(),
             outcome: failure.map_or(Outcome::Applied, |failure| Outcome::Failed(failure.reason)),
         };
+        let detail = failure.and_then(|failure| failure.detail);
+        // A step that gives another cause for refusing an intent fails for that mistake, and not by the rule.
+        let refusal = checks
+            .and_then(|checks| checks.refusal)
+            .filter(|_| detail != Some(Detail::NotRefused));
         TransactionOutput {
             result,
-            detail: failure.and_then(|failure| failure.detail),
+            detail,
+            rule_detail: refusal.map(Box::new),
         }
+    }
+
+    /// The transaction's application rules, if it has any.
+    fn checks_of<'a>(
+        &'a self,
+        planned: &PlannedTransaction<'b>,
+        block: &'a BlockChecks<'a>,
+    ) -> Option<TransactionChecks<'a>> {
+        let declaring = self
+            .rules
+            .declaring(self.block, usize::try_from(planned.position).ok()?)?;
+        let step = self
+            .rules_of(planned)
+            .next()
+            .filter(|(ruled, _)| ruled.rule.as_system().is_some());
+        let operands = match step {
+            Some((ruled, cells)) => {
+                let cell =
+                    |named: &Operation| cell_of(&ruled.rule, cells, &StateKey::new(named.namespace(), named.key()));
+                declaring
+                    .iter()
+                    .copied()
+                    .map(cell)
+                    .collect::<Option<_>>()
+                    .expect("a step lists the keys of its legs")
+            }
+            None => self.operands_of(planned).to_vec(),
+        };
+        Some(TransactionChecks::new(
+            block,
+            declaring,
+            operands,
+            self.time,
+            step.is_some(),
+        ))
     }
 
     /// Runs the checks from [`Reason::ExpiryTooFar`] onwards, and then the operations.
     fn check_and_apply(
         &self,
         planned: &PlannedTransaction<'b>,
+        mut checks: Option<&mut TransactionChecks<'_>>,
         cells: &mut impl KeyCells<'b>,
         buffer: &mut WriteBuffer<'b>,
     ) -> Result<(), Failure> {
@@ -329,13 +382,24 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
         };
         if let Some(rule) = system {
             buffer.reset(version);
-            let checked = self.check_system_rule(rule, cells, buffer);
+            // Application rules check the trial run of the legs, and not the step's own operations.
+            let checked = self.check_system_rule(rule, checks.take(), cells, buffer);
             checked.map_err(|detail| Failure::by_policy(detail, 0))?;
         }
         buffer.reset(version);
         for ((operation, cell), index) in body.operations.iter().zip(self.operands_of(planned)).zip(0_u32..) {
-            if let Some(rule) = rules.next_if(|(ruled, _)| ruled.operation == index) {
-                self.apply_rule(rule, sender, *cell, cells, buffer)?;
+            let computed = match rules.next_if(|(ruled, _)| ruled.operation == index) {
+                Some(rule) => Some((rule, self.apply_rule(rule, sender, *cell, cells, buffer)?)),
+                None => None,
+            };
+            if let Some(checks) = &mut checks {
+                let checked = checks.check((operation, *cell), sender, cells, buffer);
+                checked.map_err(|detail| Failure::by_policy(detail, index))?;
+            }
+            if let Some(((ruled, rule_cells), records)) = computed {
+                for (cell, record) in rule_cells.iter().zip(records).take(ruled.rule.written) {
+                    buffer.write(*cell, index, NewValue::Computed(record));
+                }
             }
             match operation {
                 Operation::Put { value, .. } => buffer.write(*cell, index, NewValue::Given(Some(value))),
@@ -357,6 +421,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
     fn check_system_rule(
         &self,
         (ruled, rule_cells): (&RuledOperation, &Vec<usize>),
+        checks: Option<&mut TransactionChecks<'_>>,
         cells: &mut impl KeyCells<'b>,
         buffer: &mut WriteBuffer<'b>,
     ) -> Result<(), Detail> {
@@ -377,19 +442,20 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             cells,
             buffer,
             digest_mode: self.digest_mode,
+            checks,
         };
         rule.check(context, &mut state)
     }
 
-    /// Checks the rule of the operation whose own key is in `own_cell`, and buffers the records that the rule writes.
+    /// Checks the rule of the operation whose own key is in `own_cell`, and returns the rule's updated records.
     fn apply_rule(
         &self,
         (ruled, rule_cells): (&RuledOperation, &Vec<usize>),
         sender: &Member,
         own_cell: usize,
         cells: &mut impl KeyCells<'b>,
-        buffer: &mut WriteBuffer<'b>,
-    ) -> Result<(), Failure> {
+        buffer: &WriteBuffer<'b>,
+    ) -> Result<Vec<Option<Vec<u8>>>, Failure> {
         let mut exists = |cell: &usize| buffer.read(cells, *cell, |current| current.is_some());
         let (rule_cells, locks) = rule_cells.split_at(ruled.rule.record_count().min(rule_cells.len()));
         if locks.iter().any(&mut exists) {
@@ -402,10 +468,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             .rule
             .apply((sender, self.membership), self.time, key_exists, &mut records);
         applied.map_err(|detail| Failure::by_policy(detail, ruled.operation))?;
-        for (cell, record) in rule_cells.iter().zip(records).take(ruled.rule.written) {
-            buffer.write(*cell, ruled.operation, NewValue::Computed(record));
-        }
-        Ok(())
+        Ok(records)
     }
 
     /// Joins the plan with what running it produced.

@@ -17,10 +17,12 @@ use self::moves::MoveRule;
 use self::request::RequestRule;
 use super::GovernedView;
 use super::rule::{Rule, RuleContext};
+use crate::applications::intent::Intent;
 use crate::applications::link::Link;
 use crate::applications::policy::{Detail, ensure};
 use crate::applications::shard::Batch;
 use crate::applications::step::{Step, is_step};
+use crate::chain::membership::Member;
 use crate::chain::operation::{Condition, Operation};
 use crate::chain::state::StateKey;
 use crate::chain::system::{leading_put, system_key};
@@ -37,6 +39,9 @@ pub(super) trait TrialState {
 
     /// Changes a key for the later reads of this rule. The change is discarded afterwards.
     fn write(&mut self, key: &StateKey, value: Option<Vec<u8>>);
+
+    /// Evaluates the application rules for a leg's operation on `key`.
+    fn check_rules(&mut self, key: &StateKey, operation: &Operation, signer: &Member) -> Result<(), Detail>;
 
     fn exists(&mut self, key: &StateKey) -> bool {
         self.satisfies(key, &Condition::Present)
@@ -113,6 +118,14 @@ impl SystemRule {
             Self::Move(rule) => rule.add_keys(&mut keys),
         }
         Rule::system(self, keys)
+    }
+
+    /// The intent whose legs [`Self::check`] tries, if any.
+    pub(super) fn tried_intent(&self) -> Option<&Intent> {
+        match self {
+            Self::Intent(rule) => rule.tried_intent(),
+            _ => None,
+        }
     }
 
     /// Decides whether the transaction applies.

@@ -10,6 +10,7 @@ use super::{Governance, Level, level_key};
 use crate::applications::intent::{Decision, IntentId};
 use crate::applications::link::{Contact, LINKED_KEY, Link};
 use crate::applications::policy::{Detail, Policy, ensure};
+use crate::applications::rule_list::RuleList;
 use crate::applications::shard::{BucketSet, Ring, ShardRecord};
 use crate::chain::block::Header;
 use crate::chain::membership::Membership;
@@ -67,6 +68,8 @@ pub enum GovernanceAction {
     SetRing(Namespace, Ring),
     /// Allows every issuer in an assets namespace to freeze accounts and to order transfers from them, for ever.
     AllowControls(Namespace),
+    /// Replaces the application rules of a namespace. Its existing values are not checked.
+    SetRules(Namespace, RuleList),
 }
 
 impl GovernanceAction {
@@ -78,6 +81,7 @@ impl GovernanceAction {
             Self::Link(..) | Self::Unlink(_) | Self::EndIntent(..) => Level::LINKS,
             Self::Shard(..) | Self::SetRing(..) => Level::SHARDS,
             Self::AllowControls(_) => Level::PAYMENTS,
+            Self::SetRules(..) => Level::RULES,
         }
     }
 
@@ -101,6 +105,7 @@ impl GovernanceAction {
             ],
             Self::SetRing(namespace, ring) => vec![put(Ring::key(namespace), codec::encode(ring))],
             Self::AllowControls(namespace) => vec![put(controls_key(namespace).key().to_vec(), Vec::new())],
+            Self::SetRules(namespace, rules) => vec![put(RuleList::key(namespace), codec::encode(rules))],
         }
     }
 }

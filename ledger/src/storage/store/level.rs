@@ -14,6 +14,7 @@ use super::schema::{self, FORMAT_VERSION, Family, RequiredLevel, meta};
 use super::{BlockCorruption, LogChange, ReadView, RecordCorruption, Store, StoreError, corrupt_record, read_meta};
 use crate::applications::link::LINKED_KEY;
 use crate::applications::policy::Policy;
+use crate::applications::rule_list::{RULES_PREFIX, RuleList};
 use crate::applications::shard::{SHARD_PREFIX, ShardRecord};
 use crate::chain::block::{Block, Header};
 use crate::chain::membership::Membership;
@@ -315,30 +316,23 @@ impl ReadView<'_> {
         Ok(approved.request.sequence.saturating_add(1))
     }
 
-    /// Adds the policies in the state, and what it says about links, to `governance`.
+    /// Adds the policies in the state, and what it says about links and rules, to `governance`.
     pub(super) fn with_policies(&self, mut governance: Governance) -> Result<Governance, StoreError> {
         governance.links.is_linked = self.get(&system_namespace(), LINKED_KEY.as_bytes())?.is_some();
+        let records = |prefix: &str| self.scan(&system_namespace(), prefix.as_bytes(), None, usize::MAX, usize::MAX);
         if governance.level() >= Level::SHARDS {
-            let shards = self.scan(
-                &system_namespace(),
-                SHARD_PREFIX.as_bytes(),
-                None,
-                usize::MAX,
-                usize::MAX,
-            )?;
-            for entry in &shards.items {
+            for entry in &records(SHARD_PREFIX)?.items {
                 let namespace = ShardRecord::namespace_of(&entry.key).ok_or_else(|| corrupt(entry))?;
                 governance.links.sharded.insert(namespace);
             }
         }
-        let policies = self.scan(
-            &system_namespace(),
-            POLICY_PREFIX.as_bytes(),
-            None,
-            usize::MAX,
-            usize::MAX,
-        )?;
-        for entry in &policies.items {
+        if governance.level() >= Level::RULES {
+            for entry in &records(RULES_PREFIX)?.items {
+                let namespace = RuleList::namespace_of(&entry.key).ok_or_else(|| corrupt(entry))?;
+                governance.with_rules.insert(namespace);
+            }
+        }
+        for entry in &records(POLICY_PREFIX)?.items {
             match decode_policy(entry) {
                 Some((namespace, policy)) => governance.on_policy(&namespace, policy),
                 // A later level may have further policies.

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
 use crate::applications::policy::Detail;
+use crate::applications::rule_list::DetailText;
 use crate::chain::block::ExecutionCommitment;
 use crate::chain::operation::Version;
 use crate::chain::result::Outcome;
@@ -420,7 +421,7 @@ pub fn decode_stored_write(bytes: &[u8]) -> Result<StoredWrite, DecodeError> {
 }
 
 /// Key in `transactions` of the detail of a refused transaction: its height (8 bytes) and position (4 bytes). The
-/// length tells it from an id. The value is the [`Detail::code`] in ASCII.
+/// length tells it from an id. The value is a [`DetailText`] in ASCII.
 #[must_use]
 pub fn detail_key(version: Version) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(12);
@@ -428,13 +429,17 @@ pub fn detail_key(version: Version) -> Vec<u8> {
     bytes
 }
 
-/// Decodes the value under a [`detail_key`].
+/// Decodes the value under a [`detail_key`], without the name of a rule.
 ///
 /// # Errors
 /// If it is not the code of a detail.
 pub fn decode_detail(bytes: &[u8]) -> Result<Detail, DecodeError> {
-    let detail = str::from_utf8(bytes).ok().and_then(Detail::from_code);
-    detail.ok_or(DecodeError::Malformed)
+    decode_detail_text(bytes).map(|text| text.detail)
+}
+
+pub(crate) fn decode_detail_text(bytes: &[u8]) -> Result<DetailText, DecodeError> {
+    let text = str::from_utf8(bytes).ok().and_then(DetailText::parse);
+    text.ok_or(DecodeError::Malformed)
 }
 
 /// Whether a record is a detail or computed history of a block below `height`.

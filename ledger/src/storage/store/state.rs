@@ -8,4 +8,5 @@ pub(crate) mod raw_records;
 pub(crate) mod read_pool;
 pub(crate) mod tx_index;
 pub(crate) mod view;
+mod warm_up;
 pub(crate) mod write_only;

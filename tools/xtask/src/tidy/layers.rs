@@ -125,7 +125,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "ledger/src",
         parent: &["applications"],
-        order: &["step", "intent link shard", "asset", "policy"],
+        order: &["rule_list step", "intent link shard", "asset", "cel policy"],
     },
     Layers {
         source: "ledger/src",

@@ -47,7 +47,7 @@ pub(super) struct MappedBlock {
 
 impl Batch<LinkedBlock> {
     /// Verifies the signatures, and derives the rows of the blocks before the first invalid one.
-    pub(super) fn map(self) -> Batch<MappedBlock> {
+    pub(super) fn map(self, whole_values: bool) -> Batch<MappedBlock> {
         let Self { mut blocks, mut ended } = self;
         let checked = signatures::check(&Vec::from_iter(blocks.iter().map(|linked| linked.recorded.block())));
         if let Err(invalid) = checked {
@@ -56,16 +56,22 @@ impl Batch<LinkedBlock> {
             let finding = Finding::at(invalid.height, invalid.fault.code(), detail);
             ended = Some((finding.into(), Events::default()));
         }
-        let blocks = blocks.into_iter().map(LinkedBlock::map).collect();
+        let blocks = blocks.into_iter().map(|linked| linked.map(whole_values)).collect();
         Batch { blocks, ended }
     }
 }
 
 impl LinkedBlock {
-    fn map(mut self) -> MappedBlock {
+    fn map(mut self, whole_values: bool) -> MappedBlock {
         let (before, digest) = (self.before.as_ref(), self.after.digest());
         MappedBlock {
-            probes: emit::block(&mut self.events, before, &self.recorded, (&self.after, digest)),
+            probes: emit::block(
+                &mut self.events,
+                before,
+                &self.recorded,
+                (&self.after, digest),
+                whole_values,
+            ),
             block: self.recorded.block().clone(),
             after: self.after,
             digest,

@@ -21,6 +21,7 @@ pub(super) fn block(
     before: Option<&ChainContext>,
     recorded: &RecordedBlock,
     (after, digest): (&ChainContext, Hash),
+    whole_values: bool,
 ) -> Vec<ByteBuf> {
     let (height, header) = (recorded.height(), recorded.block().header());
     let governance = before.unwrap_or(after).governance();
@@ -43,6 +44,7 @@ pub(super) fn block(
     }
     for (write, number) in accesses.writes.into_iter().zip(1..) {
         let change = match write.change {
+            Change::Put(value) if whole_values => KeyChange::PutRecord(value.to_vec().into()),
             Change::Put(value) => KeyChange::Put(header.digesting().stand_in(value).into_owned().into()),
             Change::PutRecord(value) => KeyChange::PutRecord(value.into_owned().into()),
             Change::Balance(change) => KeyChange::Balance(change),

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use quipu_crypto::id::TransactionId;
-use quipu_ledger::execute::{self, GovernedView, ReplayKey, StateView};
+use quipu_ledger::execute::{self, GovernedView, ReplayKey, RuleCache, StateView};
 use quipu_ledger::governance::Governance;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::recorded::RecordedBlock;
@@ -20,6 +21,9 @@ pub(in crate::audit) struct KnownState {
     pub(super) values: HashMap<StateKey, Value>,
     pub(super) seen: BTreeSet<TransactionId>,
     pub(super) in_use: BTreeSet<ByteBuf>,
+    pub(super) rule_cache: Option<Arc<RuleCache>>,
+    /// From the plan. If it is set, a value that cannot be read is no fault of the block.
+    pub(super) lacks_values: bool,
 }
 
 impl KnownState {
@@ -33,6 +37,7 @@ impl KnownState {
         let height = recorded.height();
         let outcomes = match execute::outcomes(self, recorded.block(), membership, governance) {
             Ok(outcomes) => outcomes,
+            Err(_) if self.lacks_values => return None,
             // Only a false outcome in an earlier block can leave a record that a policy cannot read.
             Err(error) => return Some(format!("block {height} cannot be executed: {error}")),
         };
@@ -77,6 +82,10 @@ impl GovernedView for KnownState {
     fn whole_values(&self, keys: &[StateKey]) -> Result<Vec<Option<Vec<u8>>>, Infallible> {
         let whole = |key| Some(self.values.get(key).filter(|value| value.is_whole)?.bytes.to_vec());
         Ok(keys.iter().map(whole).collect())
+    }
+
+    fn rule_cache(&self) -> Option<&RuleCache> {
+        self.rule_cache.as_deref()
     }
 
     fn has_prefix(&self, prefix: &StateKey) -> Result<bool, Infallible> {

@@ -40,6 +40,10 @@ impl IntentRule {
         Self { step, legs }
     }
 
+    pub(super) fn tried_intent(&self) -> Option<&Intent> {
+        self.step.intent().filter(|_| self.legs.is_some())
+    }
+
     pub(super) fn add_keys(&self, keys: &mut KeySet) {
         let Some(intent) = self.step.intent() else { return };
         let id = intent.id();

@@ -80,17 +80,22 @@ impl LegsRule {
             ensure(!state.exists(&system_key(&lock_key(key))), Detail::Locked)?;
         }
         for ((signer, operation), (key, rule)) in operations.into_iter().zip(&self.operations) {
+            let (keys, written) = rule
+                .as_ref()
+                .map(|rule| (rule.keys.as_slice(), rule.written))
+                .unwrap_or_default();
+            let mut records: Vec<_> = keys.iter().map(|key| state.record(key)).collect();
             if let Some(rule) = rule {
-                let mut records: Vec<_> = rule.keys.iter().map(|key| state.record(key)).collect();
                 rule.apply(
                     (signer, membership),
                     context.header.time,
                     state.exists(key),
                     &mut records,
                 )?;
-                for (key, record) in rule.keys.iter().zip(records).take(rule.written) {
-                    state.write(key, record);
-                }
+            }
+            state.check_rules(key, operation, signer)?;
+            for (key, record) in keys.iter().zip(records).take(written) {
+                state.write(key, record);
             }
             match operation {
                 Operation::Put { value, .. } => state.write(key, Some(value.clone())),

@@ -1,11 +1,11 @@
-//! The rule of a governance request whose operations include its effects: links, rings, controls, and the forced end of
-//! an intent.
+//! The rule of a governance request whose operations include its effects: links, rings, controls, application rules,
+//! and the forced end of an intent.
 
 use super::{KeySet, SystemRule, TrialState, link_key};
 use crate::applications::intent::{lock_prefix, open_prefix};
 use crate::applications::policy::{Detail, Policy, ensure};
 use crate::applications::shard::ShardRecord;
-use crate::chain::operation::{Condition, Operation};
+use crate::chain::operation::{Condition, Namespace, Operation};
 use crate::chain::state::StateKey;
 use crate::chain::system::{SYSTEM_NAMESPACE, leading_put, policy_key, system_key};
 use crate::execution::execute::GovernedView;
@@ -71,9 +71,8 @@ impl RequestRule {
                 required.push((policy_key(namespace), policy, Detail::PolicyExists));
                 let has_keys = context.is_in_use(&StateKey::new(namespace, &[]), view)?;
                 let has_locks = context.is_in_use(&system_key(&lock_prefix(namespace)), view)?;
-                let is_allowed = Policy::is_allowed_for(namespace) && namespace.as_str() != SYSTEM_NAMESPACE;
                 ensure(ring.is_valid_on(request.network), Detail::Malformed)
-                    .and(ensure(is_allowed, Detail::ReservedName))
+                    .and(check_name(namespace))
                     .and(ensure(!has_keys && !has_locks, Detail::NamespaceInUse))
             }
             GovernanceAction::SetRing(namespace, ring) => {
@@ -88,6 +87,9 @@ impl RequestRule {
                 context.governance.policy(namespace) == Some(Policy::Assets),
                 Detail::NotAssets,
             ),
+            GovernanceAction::SetRules(namespace, rules) => {
+                check_name(namespace).and_then(|()| ensure(rules.clone().compile().is_ok(), Detail::Malformed))
+            }
             GovernanceAction::SetPolicy(..) => Err(Detail::Malformed),
         };
         Ok(Self {
@@ -112,6 +114,11 @@ impl RequestRule {
         }
         self.verdict
     }
+}
+
+fn check_name(namespace: &Namespace) -> Result<(), Detail> {
+    let is_allowed = Policy::is_allowed_for(namespace) && namespace.as_str() != SYSTEM_NAMESPACE;
+    ensure(is_allowed, Detail::ReservedName)
 }
 
 pub(super) fn request_key(sequence: u64) -> StateKey {

@@ -5,6 +5,8 @@
 //! earlier height, and the remaining blocks are executed again from the log. The executed height never exceeds the tip.
 //! The caller must pass only committed blocks.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quipu_crypto::hash::Hash;
@@ -16,15 +18,17 @@ use super::batch::DerivedWriter;
 use super::exec_pool::ExecutionPool;
 use super::pre_state::PreState;
 use super::read_pool::ReadPool;
-use super::tx_index;
 use super::write_only::{RESUME_STATE_KEY, WriteOnlyPolicy};
+use super::{tx_index, warm_up};
 use crate::applications::policy::Detail;
 use crate::chain::block::{Block, BlockKind, ExecutionCommitment};
 use crate::chain::membership::Membership;
 use crate::chain::operation::Version;
 use crate::chain::result::TransactionResult;
 use crate::encoding::codec;
-use crate::execution::execute::{self, ExecuteError, ExecutionProgress, GovernedEffects, KeyChange, KeyWrite};
+use crate::execution::execute::{
+    self, ExecuteError, ExecutionProgress, GovernedEffects, KeyChange, KeyWrite, RuleCache,
+};
 use crate::execution::governance::{Governance, Level};
 use crate::proofs::journal::JournalEntry;
 use crate::storage::store::error::{BlockCorruption, RecordCorruption, StoreError};
@@ -40,6 +44,7 @@ pub struct Executor {
     progress: ExecutionProgress,
     frontier: Frontier,
     readers: ReadPool,
+    rule_cache: RuleCache,
     /// False in a network without state proofs.
     has_journal: bool,
     /// The last executed block. `time` is its timestamp.
@@ -143,6 +148,7 @@ impl Executor {
             None if store.has_upgraded_format()? => view.recorded_governance(&membership)?,
             None => Governance::genesis(&membership),
         };
+        let rule_cache = warm_up::at_start(&view, &governance, header.digesting());
         // A snapshot would keep the migration from freeing space.
         let computed_from = view.computed_from()?;
         drop(view);
@@ -150,6 +156,7 @@ impl Executor {
         store.note_links(&governance);
         Ok(Self {
             governance,
+            rule_cache,
             details: Vec::new(),
             computed_from,
             store: store.clone(),
@@ -181,6 +188,7 @@ impl Executor {
         put_entries(&mut derived, index.as_deref_mut(), &[JournalEntry::first()])?;
         let mut executor = Self {
             governance: Governance::genesis(&membership),
+            rule_cache: RuleCache::default(),
             details: Vec::new(),
             computed_from: store.view()?.computed_from()?,
             store: store.clone(),
@@ -246,13 +254,16 @@ impl Executor {
             self.membership = membership_of(block)?;
         }
         self.record_upgrades(block)?;
-        let pre_state = PreState::new(&self.store, &self.readers, self.has_journal);
+        let pre_state = PreState::new(&self.store, &self.readers, &self.rule_cache, self.has_journal);
         let governed = execute::execute_governed(&self.pool, &pre_state, block, &self.membership, &self.governance);
         let governed = governed.map_err(|error| execution_error(error, id.height))?;
         let effects = &governed.effects;
         let all_changes = (!governed.computed.is_empty()).then(|| governed.all_changes());
         let changes = all_changes.as_deref().unwrap_or(&effects.changes);
         let entries = pre_state.journal_entries(id.height, changes)?;
+        if self.governance.level() >= Level::RULES {
+            warm_up::after_block(&self.rule_cache, changes, &entries, block.header().digesting());
+        }
         let mut frontier = self.frontier.clone();
         log::push_chain_leaf(&mut frontier, &id.hash);
 
@@ -361,9 +372,20 @@ fn put_computed(derived: &mut DerivedWriter, height: Height, governed: &Governed
             derived.put_write_only(Family::History, &schema::history_key(&change.key, *version), &value);
         }
     }
-    for &(position, detail) in &governed.details {
+    let codes = governed
+        .details
+        .iter()
+        .map(|&(position, detail)| (position, Cow::from(detail.code())));
+    let mut texts: BTreeMap<_, _> = codes.collect();
+    texts.extend(
+        governed
+            .rule_details
+            .iter()
+            .map(|(position, named)| (*position, named.to_string().into())),
+    );
+    for (position, text) in texts {
         let key = schema::detail_key(Version { height, position });
-        derived.put_write_only(Family::Transactions, &key, detail.code().as_bytes());
+        derived.put_write_only(Family::Transactions, &key, text.as_bytes());
     }
 }
 

@@ -12,7 +12,7 @@ use quipu_crypto::id::Height;
 
 use super::read_pool::ReadPool;
 use crate::chain::state::{DigestMode, PriorValue, StateKey};
-use crate::execution::execute::{GovernedView, KeyChange, ReplayKey, StateView};
+use crate::execution::execute::{GovernedView, KeyChange, ReplayKey, RuleCache, StateView};
 use crate::proofs::journal::{self, ActiveEntries, ActiveEntry, JournalEntry};
 use crate::storage::store::db::read_error;
 use crate::storage::store::error::{RecordCorruption, StoreError};
@@ -24,16 +24,18 @@ use crate::storage::store::{Store, corrupt_record, decoded, schema};
 pub(crate) struct PreState<'d> {
     store: &'d Store,
     readers: &'d ReadPool,
+    rule_cache: &'d RuleCache,
     has_journal: bool,
     /// The active entries that were read for prior values, so that the journal's update need not read them again.
     read_entries: Mutex<Vec<IndexedEntry>>,
 }
 
 impl<'d> PreState<'d> {
-    pub(crate) fn new(store: &'d Store, readers: &'d ReadPool, has_journal: bool) -> Self {
+    pub(crate) fn new(store: &'d Store, readers: &'d ReadPool, rule_cache: &'d RuleCache, has_journal: bool) -> Self {
         Self {
             store,
             readers,
+            rule_cache,
             has_journal,
             read_entries: Mutex::default(),
         }
@@ -128,6 +130,10 @@ impl GovernedView for PreState<'_> {
             let stored = decoded(Family::State, key.as_bytes(), schema::decode_state_value(bytes))?;
             Ok(Some(stored.value))
         })
+    }
+
+    fn rule_cache(&self) -> Option<&RuleCache> {
+        Some(self.rule_cache)
     }
 
     fn has_prefix(&self, prefix: &StateKey) -> Result<bool, StoreError> {

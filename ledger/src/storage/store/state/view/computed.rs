@@ -9,6 +9,7 @@ use quipu_crypto::id::{Height, TransactionId};
 
 use super::{FoundTransaction, ReadView, at};
 use crate::applications::policy::{Detail, Policy};
+use crate::applications::rule_list::DetailText;
 use crate::chain::operation::{Namespace, Version};
 use crate::chain::result::{Outcome, TransactionResult};
 use crate::chain::state::StateKey;
@@ -49,15 +50,24 @@ impl ReadView<'_> {
     }
 
     /// The precise cause if a policy or governance refused the executed transaction at `version`, and otherwise `None`.
+    /// An applied step that refuses an intent because of an application rule has that cause too.
     ///
     /// # Errors
     /// [`StoreError::NotHere`] below [`Self::computed_from`], or another error if the record is corrupt.
     pub fn detail(&self, version: Version) -> Result<Option<Detail>, StoreError> {
+        Ok(self.detail_text(version)?.map(|text| text.detail))
+    }
+
+    /// Like [`Self::detail`], with the name of the application rule if one was the cause.
+    ///
+    /// # Errors
+    /// Like [`Self::detail`].
+    pub fn detail_text(&self, version: Version) -> Result<Option<DetailText>, StoreError> {
         self.check_computed(version.height)?;
         let key = schema::detail_key(version);
         let bytes = self.get_raw(Family::Transactions, &key)?;
         bytes
-            .map(|bytes| decoded(Family::Transactions, &key, schema::decode_detail(&bytes)))
+            .map(|bytes| decoded(Family::Transactions, &key, schema::decode_detail_text(&bytes)))
             .transpose()
     }
 
