@@ -37,8 +37,10 @@ mod policies;
 mod remote_node;
 mod retry;
 mod router;
+pub mod rules;
 mod seed_node;
 mod throttle;
+mod values;
 mod verified;
 mod writer;
 
@@ -193,6 +195,8 @@ struct ClientInner {
     /// Whether the client has warned that it trusts a node.
     has_warned: AtomicBool,
     failure_checks: tokio::sync::Semaphore,
+    rules: rules::RuleCache,
+    reads: values::ReadQueue,
 }
 
 /// A request and its routing options.
@@ -276,6 +280,8 @@ impl Client {
             expiry: Mutex::new(None),
             has_warned: AtomicBool::new(false),
             failure_checks: tokio::sync::Semaphore::new(verified::MAX_FAILURE_CHECKS),
+            rules: rules::RuleCache::default(),
+            reads: values::ReadQueue::default(),
         })))
     }
 

@@ -18,6 +18,7 @@
 //! | Read assets, balances and statements | [`Client::assets`] |
 //! | Claim an owned key, hand it over, read its owner | [`ledger::policy::Owner`], [`Client::owner`] |
 //! | Learn why a policy refused a transaction | [`Client::detail`] |
+//! | Read, try or explain application [`rules`] | [`Client::rules`], [`Client::try_rules`], [`Client::explain_rules`] |
 //! | Record a file by its hash | [`file_hash()`] |
 //! | Collect signatures for a membership change | [`change_request`] |
 //!
@@ -95,6 +96,6 @@ pub use quipu_ledger as ledger;
 
 pub use self::client::{
     Applied, Asset, Assets, Client, ClientError, ClientSettings, Endpoint, FailureCheck, Found, KnownNetwork, Listing,
-    ProofError, ReadError, ReadOptions, SeedNode, WriteError, Writer,
+    ProofError, ReadError, ReadOptions, SeedNode, WriteError, Writer, rules,
 };
 pub use self::file_hash::file_hash;

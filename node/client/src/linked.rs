@@ -12,6 +12,7 @@ mod ledgers;
 mod mover;
 mod proofs;
 mod routes;
+mod rules;
 mod shard_reads;
 mod shard_writes;
 mod shards;

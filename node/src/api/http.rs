@@ -35,6 +35,7 @@ mod policies;
 pub(crate) mod problem;
 pub(crate) mod rate_limit;
 pub mod routes;
+mod rule_lists;
 mod stall;
 mod step;
 mod subscriptions;
@@ -71,6 +72,7 @@ pub use self::operation::{operations_json, outlines_json};
 use self::problem::{Problem, WRONG_METHOD};
 use self::rate_limit::ClientLimits;
 use self::routes::network::PeerStatusCache;
+use self::rule_lists::RuleListCache;
 use self::subscriptions::Subscriptions;
 pub(crate) use self::tls::load_tls_acceptor;
 use crate::api::service::ClientService;
@@ -149,6 +151,9 @@ struct ApiState {
     scan_permit: Semaphore,
     /// The same for scans of pruned blocks, so that a slow archive does not delay the other scans.
     archive_scan_permit: Semaphore,
+    rule_lists: RuleListCache,
+    /// Limits how many requests evaluate rules at once.
+    trial_permits: Semaphore,
 }
 
 impl Deref for Api {
@@ -178,6 +183,8 @@ impl Api {
             hashes: BlockHashIndex::default(),
             scan_permit: Semaphore::new(1),
             archive_scan_permit: Semaphore::new(1),
+            rule_lists: RuleListCache::default(),
+            trial_permits: Semaphore::new(routes::rule_trial::MAX_CONCURRENT_TRIALS),
             node_info,
             service,
         }))
@@ -382,6 +389,9 @@ fn router(settings: &HttpSettings, api: &Api) -> Router {
             "/v1/instructions/{namespace}/{owner}/{id}",
             get(routes::instructions::get),
         )
+        .route("/v1/rules/{namespace}", get(routes::rules::get))
+        // `try` is also a valid name of a namespace.
+        .route("/v1/rules/try", post(routes::rule_trial::post).get(routes::rules::get))
         .route("/v1/links", get(routes::links::list))
         .route("/v1/intents", get(routes::intents::list))
         .route("/v1/intents/{id}", get(routes::intents::get))

@@ -9,6 +9,7 @@ mod proofs;
 mod scans;
 mod shards;
 mod sync;
+mod values;
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -36,6 +37,8 @@ use quipu_ledger::store::{ReadView, Store, StoreError};
 use tokio::sync::oneshot;
 
 pub(crate) use self::link_records::LinkRecords;
+pub(crate) use self::shards::check_served;
+pub(crate) use self::values::value_before;
 use crate::backup::BackupService;
 use crate::clock;
 use crate::inbox::LoopEvent;
@@ -500,7 +503,7 @@ fn read_value(
             let text = format!("this node has not executed height {at} yet; its last executed block is {height}");
             return Ok(ResponseBody::Unavailable(Unavailable::Invalid(text)));
         }
-        _ if let Some(refusal) = shards::check_served(view, namespace, key, at)? => {
+        _ if let Some(refusal) = check_served(view, namespace, key, at)? => {
             return Ok(ResponseBody::Unavailable(refusal));
         }
         Some(at) => view.get_at(namespace, key, at)?,

@@ -52,6 +52,12 @@ impl Client {
         )
     }
 
+    /// The time that the next block will have, as far as the client knows without a request.
+    pub(super) fn expected_block_time(&self) -> TimeMs {
+        let chain_time = self.0.expiry.lock().and_then(|known| known.chain_time);
+        wall_time().max(chain_time.unwrap_or_default())
+    }
+
     async fn read_expiry_basis(&self, timeout: Duration) -> Option<ExpiryBasis> {
         let known_limit_ms = self.verifier().await.ok()?.max_lifetime_ms()?;
         let (time, membership) = tokio::join!(self.chain_time(timeout), self.membership(timeout));

@@ -6,9 +6,10 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::Block;
 use quipu_ledger::governance::{policy_key, system_namespace};
 use quipu_ledger::membership::Membership;
-use quipu_ledger::operation::Namespace;
+use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::{Detail, Owner, Policy};
 use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::rule_list::DetailText;
 
 use super::RoutedRequest;
 use crate::protocol::{
@@ -124,15 +125,30 @@ impl Client {
     /// # Errors
     /// [`ReadError`].
     pub async fn detail(&self, status: &TransactionStatus, timeout: Duration) -> Result<Option<Detail>, ReadError> {
+        Ok(self.failure_text(status, timeout).await?.map(|text| text.detail))
+    }
+
+    pub(super) async fn failure_text(
+        &self,
+        status: &TransactionStatus,
+        timeout: Duration,
+    ) -> Result<Option<DetailText>, ReadError> {
         let Outcome::Failed(Reason::NotPermitted { .. } | Reason::RequirementFailed { .. }) = status.outcome else {
             return Ok(None);
         };
-        let version = status.version;
+        self.detail_text(status.version, timeout).await
+    }
+
+    pub(crate) async fn detail_text(
+        &self,
+        version: Version,
+        timeout: Duration,
+    ) -> Result<Option<DetailText>, ReadError> {
         match self
             .read_extended(ExtendedRequestBody::Detail { version }, None, timeout)
             .await
         {
-            Ok(ExtendedResponseBody::Detail(code)) => Ok(code.as_deref().and_then(Detail::from_code)),
+            Ok(ExtendedResponseBody::Detail(code)) => Ok(code.as_deref().and_then(DetailText::parse)),
             Ok(_) => Err(ReadError::Mismatch),
             Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(None),
             Err(error) => Err(error),
@@ -162,6 +178,16 @@ impl Client {
         match self.call_extended(body, only, timeout).await? {
             ResponseBody::Unavailable(cause) => Err(cause.into()),
             response => ExtendedResponseBody::from_response(&response).ok_or(ReadError::Mismatch),
+        }
+    }
+
+    /// Reads an executed block.
+    pub(super) async fn read_block(&self, wanted: Height, timeout: Duration) -> Result<Block, ReadError> {
+        match self.call(RequestBody::Block { height: Some(wanted) }, timeout).await? {
+            ResponseBody::Block { block: Some(bytes), .. } => Block::decode(&bytes).map_err(|_| ReadError::Mismatch),
+            ResponseBody::Block { height: executed, .. } => Err(ReadError::NotExecuted { wanted, executed }),
+            ResponseBody::Unavailable(cause) => Err(cause.into()),
+            _ => Err(ReadError::Mismatch),
         }
     }
 

@@ -6,15 +6,15 @@ use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
 use quipu_ledger::asset::{AccountStatus, AssetAction, Instruction, InstructionId, instructions_in};
-use quipu_ledger::block::Block;
 use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::policy::{Detail, Name, Owner};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
 use super::expiry::LIFETIME_MS;
+use super::rules::{MAX_ATTEMPTS, RuleRefusal, RulesError};
 use crate::backoff::Backoff;
-use crate::protocol::{Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable};
+use crate::protocol::{Rejection, ResponseBody, TransactionStatus, Unavailable};
 use crate::{Asset, Client, ClientError, FailureCheck, ReadError};
 
 /// The index of the issuer's guard in a transaction of [`Writer::instruct`].
@@ -79,6 +79,19 @@ pub enum WriteError {
     /// A request failed. This call changed nothing, but an earlier one with the same instructions may have.
     #[error(transparent)]
     Request(#[from] ReadError),
+    /// The transaction is in the chain and had no effect, because an application rule refused it.
+    #[error("transaction {id} had no effect: {rule}")]
+    RuleFailed {
+        /// The id of the transaction.
+        id: TransactionId,
+        /// What the chain records.
+        reason: Reason,
+        /// The rule and its message.
+        rule: Box<RuleRefusal>,
+    },
+    /// The keys that the rules read cannot be declared. This call changed nothing.
+    #[error(transparent)]
+    Rules(RulesError),
 }
 
 /// This machine's clock.
@@ -161,12 +174,15 @@ impl Writer {
     /// succeeds with that transaction. While an intent has locked one of their keys, it signs them again, until the
     /// timeout, but each time only after [`Client::check_failure`].
     ///
+    /// It appends the [reads that the rules need](Client::declare_reads). If those turn out to be outdated, it starts
+    /// again in the same way, up to [`MAX_ATTEMPTS`] times in all.
+    ///
     /// # Errors
     /// [`WriteError`].
     pub async fn apply(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
         let mut backoff = Backoff::new(self.timeout);
         loop {
-            match self.apply_once(operations).await {
+            match self.apply_declared(operations).await {
                 Err(
                     error @ WriteError::Failed {
                         id,
@@ -184,6 +200,41 @@ impl Writer {
     }
 
     /// Like [`Self::apply`], but fails at a lock.
+    pub(crate) async fn apply_declared(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
+        let (mut attempts, mut requires) = (1, self.declare_reads(operations).await?);
+        loop {
+            let result = self.apply_once(&[operations, &requires].concat()).await;
+            let Err(WriteError::Failed { id, reason, detail }) = result else {
+                return result;
+            };
+            if !self.client.must_declare_again(reason, detail, operations.len()) || attempts == MAX_ATTEMPTS {
+                return result;
+            }
+            match Box::pin(self.client.check_failure(id, self.timeout)).await {
+                FailureCheck::Failed => attempts = attempts.saturating_add(1),
+                FailureCheck::Applied(version) => return Ok(Applied::new(id, version)),
+                FailureCheck::Unproven => return result,
+            }
+            let earlier = std::mem::replace(&mut requires, self.declare_reads(operations).await?);
+            // Some reads cannot be declared, for example if the transaction has no room for another operation.
+            if detail == Some(Detail::UndeclaredRead) && requires == earlier {
+                return result;
+            }
+        }
+    }
+
+    async fn declare_reads(&self, operations: &[Operation]) -> Result<Vec<Operation>, WriteError> {
+        match self
+            .client
+            .declare_reads(self.key.public(), operations, self.timeout)
+            .await
+        {
+            Err(RulesError::Read(error)) => Err(error.into()),
+            result => result.map_err(WriteError::Rules),
+        }
+    }
+
+    /// Submits exactly these operations, in one transaction.
     pub(crate) async fn apply_once(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
         let status = self.execute(operations).await?;
         let Outcome::Failed(reason) = status.outcome else {
@@ -195,9 +246,16 @@ impl Writer {
         {
             return Ok(earlier);
         }
-        let detail = self.client.detail(&status, self.timeout).await.ok().flatten();
+        let (detail, rule) = self
+            .client
+            .refusal(&status, operations, self.timeout)
+            .await
+            .unwrap_or_default();
         let id = status.id;
-        Err(WriteError::Failed { id, reason, detail })
+        Err(match rule.map(Box::new) {
+            Some(rule) => WriteError::RuleFailed { id, reason, rule },
+            None => WriteError::Failed { id, reason, detail },
+        })
     }
 
     /// The owner of the id of a void or of an issuer's action. `None` if the signer's name is too long for one.
@@ -333,21 +391,13 @@ impl Writer {
 
     /// Reads an executed transaction. `None` if its block has been pruned.
     async fn transaction_at(&self, version: Version) -> Result<Option<SignedTransaction>, ReadError> {
-        let height = Some(version.height);
-        match self.client.call(RequestBody::Block { height }, self.timeout).await? {
-            ResponseBody::Block { block: Some(bytes), .. } => {
-                let block = Block::decode(&bytes).map_err(|_| ReadError::Mismatch)?;
-                let position = usize::try_from(version.position).map_err(|_| ReadError::Mismatch)?;
-                let transaction = block.transactions().get(position).ok_or(ReadError::Mismatch)?;
-                Ok(Some(transaction.clone()))
-            }
-            ResponseBody::Block { height: executed, .. } => Err(ReadError::NotExecuted {
-                wanted: version.height,
-                executed,
-            }),
-            ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }) => Ok(None),
-            ResponseBody::Unavailable(cause) => Err(cause.into()),
-            _ => Err(ReadError::Mismatch),
-        }
+        let block = match self.client.read_block(version.height, self.timeout).await {
+            Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => return Ok(None),
+            block => block?,
+        };
+        let position = usize::try_from(version.position).map_err(|_| ReadError::Mismatch)?;
+        Ok(Some(
+            block.transactions().get(position).ok_or(ReadError::Mismatch)?.clone(),
+        ))
     }
 }

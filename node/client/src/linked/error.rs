@@ -5,6 +5,7 @@ use quipu_ledger::governance::Level;
 use quipu_ledger::intent::{IntentError, IntentId};
 use quipu_ledger::policy::Detail;
 
+use crate::client::rules::{RuleRefusal, RulesError};
 use crate::protocol::Unavailable;
 use crate::{ClientError, ReadError, WriteError};
 
@@ -60,6 +61,15 @@ pub enum LinkedError {
     /// The first shard has forgotten a move to the second.
     #[error("shard '{0}' does not know that it has handed buckets to '{1}': it was restored from an older copy")]
     RolledBack(String, String),
+    /// Like [`Self::Aborted`], because an application rule refused one of the operations.
+    #[error("intent {0} was aborted, and had no effect: {1}")]
+    RuleFailed(IntentId, Box<RuleRefusal>),
+    /// The ledger's rules could not be evaluated.
+    #[error("ledger '{0}': {1}")]
+    Rules(String, RulesError),
+    /// The namespace has different rules on the two shards, so no bucket moves between them.
+    #[error("the shards '{0}' and '{1}' have different rules for the namespace, so no bucket moves between them")]
+    RulesDiffer(String, String),
 }
 
 fn cause_text(cause: Option<&LinkedError>) -> String {
@@ -72,6 +82,16 @@ impl LinkedError {
     pub const fn detail(&self) -> Option<Detail> {
         match self {
             Self::Write(_, WriteError::Failed { detail, .. }) | Self::Aborted(_, detail) => *detail,
+            Self::Write(_, WriteError::RuleFailed { .. }) | Self::RuleFailed(..) => Some(Detail::RuleFailed),
+            _ => None,
+        }
+    }
+
+    /// The application rule that refused a transaction or an intent.
+    #[must_use]
+    pub fn rule(&self) -> Option<&RuleRefusal> {
+        match self {
+            Self::Write(_, WriteError::RuleFailed { rule, .. }) | Self::RuleFailed(_, rule) => Some(rule),
             _ => None,
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::intent::lock_prefix;
+use quipu_ledger::rule_list::RuleList;
 use quipu_ledger::shard::{Batch, Bucket, MoveKind, MoveStep, Outgoing, Ring, ShardRecord, Stage};
 use quipu_ledger::step::Step;
 
@@ -200,6 +201,8 @@ impl Shards {
                 let (_, height) = theirs
                     .filter(|(theirs, _)| Some(theirs) == ring.as_ref())
                     .ok_or_else(rings_differ)?;
+                // Only here: a move that has begun must end, or its buckets would stay frozen.
+                self.require_same_rules(source, target).await?;
                 let proof = source.proof_from(target, forward, &ring_key, height).await?;
                 let record = ours.after_freeze(to, &planned.buckets);
                 self.send_step(source, (MoveKind::Freeze, to, proof, record), &Batch::default())
@@ -233,6 +236,18 @@ impl Shards {
             self.send_step(source, (MoveKind::Ship, to, proof, ours.after_ship(&batch)), &batch)
                 .await?;
         }
+    }
+
+    async fn require_same_rules(&self, source: &Ledger, target: &Ledger) -> Result<(), LinkedError> {
+        let key = RuleList::key(&self.namespace);
+        let (ours, theirs) = tokio::try_join!(
+            source.value(&key, RuleList::decode),
+            target.value(&key, RuleList::decode)
+        )?;
+        if ours.unwrap_or_default() != theirs.unwrap_or_default() {
+            return Err(LinkedError::RulesDiffer(source.name.clone(), target.name.clone()));
+        }
+        Ok(())
     }
 
     /// Sends a step. Its record is `None` if another mover has changed a record since it was read.

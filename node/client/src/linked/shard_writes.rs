@@ -9,6 +9,7 @@ use quipu_ledger::policy::Detail;
 use quipu_ledger::shard::{Bucket, stored_key};
 
 use super::{Ledger, LinkedError, Phase, Shards};
+use crate::client::rules::MAX_ATTEMPTS;
 use crate::client::wall_time;
 use crate::{Applied, FailureCheck, ProofError, WriteError};
 
@@ -63,7 +64,7 @@ impl Shards {
     }
 
     /// Applies `operations` atomically. While a key is locked or its bucket is moving, it signs them again, each time
-    /// after a proof that they have failed.
+    /// after a proof that they have failed. It declares the reads of rules like [`Writer::apply`](crate::Writer::apply).
     ///
     /// # Errors
     /// After [`LinkedError::InDoubt`] or [`WriteError::Unsettled`], the operations may still be applied. Any other
@@ -89,9 +90,10 @@ impl Shards {
             .map_or_else(|| self.ledgers.first().network(), |(network, _)| *network);
         let home = self.ledger(home).await?;
         let [(_, operations)] = groups.as_slice() else {
-            return self.apply_as_intent(home, groups).await;
+            return Box::pin(self.apply_as_intent(home, groups)).await;
         };
-        let applied = match home.submit(operations).await {
+        let result = home.writer().apply_declared(operations).await;
+        let applied = match result.map_err(|error| LinkedError::Write(home.name.clone(), error)) {
             Err(error @ LinkedError::Write(_, WriteError::Failed { id, .. })) if is_temporary(&error) => {
                 match home.client.check_failure(id, home.timeout).await {
                     FailureCheck::Failed => return Ok(Err(error)),
@@ -109,15 +111,41 @@ impl Shards {
         home: Ledger,
         groups: Vec<(NetworkId, Vec<Operation>)>,
     ) -> Result<Attempt, LinkedError> {
-        let signed = self.sign_intent(&home, groups).await?;
-        let (id, mut run) = (signed.intent.id(), self.ledgers.relay(&signed));
+        let given: usize = groups.iter().map(|(_, operations)| operations.len()).sum();
+        let (mut attempts, mut signed) = (1, self.sign_intent(&home, groups.clone()).await?);
+        loop {
+            let has_reads = signed.intent.legs.iter().flat_map(|leg| &leg.operations).count() > given;
+            let error = match self.run_intent(home.clone(), &signed, has_reads).await? {
+                Err(error) if !is_temporary(&error) => error,
+                attempt => return Ok(attempt),
+            };
+            // A refusal does not say whose condition has failed. If the reads are the same, it was the caller's.
+            let next = self.sign_intent(&home, groups.clone()).await?;
+            if attempts == MAX_ATTEMPTS || next.intent.legs == signed.intent.legs {
+                return Err(error);
+            }
+            (attempts, signed) = (attempts.saturating_add(1), next);
+        }
+    }
+
+    /// `has_reads` says whether the client has added requires to the legs.
+    async fn run_intent(&self, home: Ledger, signed: &SignedIntent, has_reads: bool) -> Result<Attempt, LinkedError> {
+        let (id, mut run) = (signed.intent.id(), self.ledgers.relay(signed));
         run.run(Phase::Finished, home.timeout).await?;
         if run.progress().decision == Some(Decision::Commit) {
             return Ok(Ok(Written::Intent(home, id)));
         }
+        if let Some((network, Some(Detail::RuleFailed))) = run.refusal()
+            && let Some(rule) = self.ledgers.get(network).await?.refusing_rule(id).await
+        {
+            return Err(LinkedError::RuleFailed(id, Box::new(rule)));
+        }
         let error = LinkedError::Aborted(id, run.refusal().and_then(|(_, detail)| detail));
-        if !is_temporary(&error) {
-            return Err(error);
+        match error.detail() {
+            Some(Detail::UndeclaredRead) => self.ledgers.forget_rules(),
+            Some(Detail::ConditionFailed | Detail::WrongShard) if has_reads => self.ledgers.forget_rules(),
+            _ if is_temporary(&error) => {}
+            _ => return Err(error),
         }
         match home.proven_decision(id, run.decided_at).await {
             Ok(Decision::Abort) => {}
@@ -146,12 +174,13 @@ impl Shards {
             keys.push(key);
         }
         let unsigned = |error| LinkedError::Write(home.name.clone(), WriteError::Unsigned(format!("{error}")));
-        let intent = Intent {
+        let mut intent = Intent {
             nonce: random::bytes().map_err(unsigned)?,
             deadline: TimeMs(wall_time().get().saturating_add(INTENT_LIFETIME_MS)),
             home: home.network(),
             legs,
         };
+        self.ledgers.declare_by_cached_rules(&mut intent).await?;
         intent.check()?;
         let mut signed = SignedIntent::new(intent);
         for key in &keys {

@@ -14,7 +14,7 @@ use quipu_ledger::shard::BucketSet;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::{Entry, LinkTable, MAX_RESPONSE_BYTES, ResponseBody};
+use super::{Entry, LinkTable, MAX_RESPONSE_BYTES, MAX_VALUE_KEYS, ResponseBody};
 
 /// The response to the extended request of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +25,7 @@ pub enum ExtendedResponseBody {
     /// The levels of the responding node.
     Levels(NodeLevels),
     /// The code of the detail, if a policy refused the transaction. It is text, because later levels add codes.
+    /// The name of a rule can follow; see [`DetailText`](quipu_ledger::rule_list::DetailText).
     Detail(Option<String>),
     /// One page of postings, or `None` if the account is not open.
     Statement(Option<StatementPage>),
@@ -36,6 +37,8 @@ pub enum ExtendedResponseBody {
     KeyCount(u64, Option<ByteBuf>),
     /// One page of lines, or `None` if the account was never opened.
     StatementLines(Option<StatementLinesPage>),
+    /// The values of the first keys, in their order; `None` for an absent key.
+    Values(#[serde(deserialize_with = "codec::at_most::<_, _, MAX_VALUE_KEYS>")] Vec<Option<ByteBuf>>),
 }
 
 /// One page of the keys that a shard has in some of its buckets.

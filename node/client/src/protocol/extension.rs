@@ -21,8 +21,11 @@ use super::{Consistency, MAX_REQUEST_BYTES, Request, RequestBody, SyncRequest};
 
 /// ALPN of client connections that also carry [`ExtendedRequestBody`].
 pub const CLIENT_ALPN_2: &[u8] = b"quipu-client/2";
-/// ALPN of client connections that also carry [`ExtendedRequestBody::StatementLines`].
+/// ALPN of client connections that also carry [`ExtendedRequestBody::StatementLines`] and
+/// [`ExtendedRequestBody::Values`].
 pub const CLIENT_ALPN_3: &[u8] = b"quipu-client/3";
+/// Maximum number of keys in [`ExtendedRequestBody::Values`].
+pub const MAX_VALUE_KEYS: usize = 2048;
 /// Marks an extended request. No variant of [`RequestBody`] has this index.
 const EXTENSION_TAG: u8 = 0x7f;
 
@@ -120,6 +123,15 @@ pub enum ExtendedRequestBody {
         /// The consistency level.
         consistency: Consistency,
     },
+    /// Reads the values of many keys, for the evaluation of rules. The read is linearizable, and ignores which buckets a
+    /// shard serves. The response covers the first keys, and at least one. It needs [`CLIENT_ALPN_3`].
+    Values {
+        /// The bytes of each [`StateKey`](quipu_ledger::state::StateKey).
+        #[serde(deserialize_with = "codec::at_most::<_, _, MAX_VALUE_KEYS>")]
+        keys: Vec<ByteBuf>,
+        /// Reads the state as it was before the transaction at this position, instead of the latest state.
+        before: Option<Version>,
+    },
 }
 
 /// A request body of either protocol version.
@@ -155,7 +167,9 @@ impl AnyRequestBody {
     pub(crate) const fn required_protocols(&self) -> &'static [&'static [u8]] {
         match self {
             Self::Base(_) => &[],
-            Self::Extended(ExtendedRequestBody::StatementLines { .. }) => &[CLIENT_ALPN_3],
+            Self::Extended(ExtendedRequestBody::StatementLines { .. } | ExtendedRequestBody::Values { .. }) => {
+                &[CLIENT_ALPN_3]
+            }
             Self::Extended(_) => &[CLIENT_ALPN_2, CLIENT_ALPN_3],
         }
     }

@@ -27,6 +27,7 @@ use super::json::{Digest, Number, Text};
 use super::memberships::MembershipCache;
 use super::operation::{self, KeyView, OperationView};
 use super::problem::Problem;
+use super::rule_lists::RuleListView;
 use super::step::StepView;
 use crate::api::service::ClientService;
 
@@ -201,6 +202,9 @@ pub(super) struct Transaction {
     /// Only if the transaction is a step of an intent, a link or a move of buckets.
     #[serde(skip_serializing_if = "Option::is_none")]
     step: Option<StepView>,
+    /// Only if the transaction is a request to set a namespace's rules. It has taken effect only if it was applied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    set_rules: Option<RuleListView>,
 }
 
 /// The Merkle inclusion proof from a transaction to the `body_root` of its block.
@@ -375,6 +379,7 @@ impl CachedBlock {
             operations: body.operations.iter().map(OperationView::from).collect(),
             signature: hex::encode(transaction.signature().as_bytes()),
             merkle: None,
+            set_rules: RuleListView::requested_by(&body.operations).filter(|_| self.level >= Level::RULES),
             step: self.step(transaction),
         })
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use quipu_client::protocol::Unavailable;
+use quipu_client::rules::RuleRefusal;
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{self, Account, AssetAction, AssetDefinition, FoundInstruction, RecordKey};
 use quipu_ledger::codec;
@@ -18,6 +19,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::policies::{is_upgraded, policy_of};
+use super::rule_lists::{RuleMessages, RuleRefusalView};
 use crate::api::service::ClientService;
 
 /// What policies made of one transaction. It is empty for most.
@@ -25,6 +27,8 @@ use crate::api::service::ClientService;
 pub(super) struct Explanation {
     /// The cause if a policy refused the transaction, and this node has executed it itself.
     pub(super) detail: Option<Detail>,
+    /// The application rule, if one was the cause.
+    rule: Option<RuleRefusalView>,
     /// The instructions in assets namespaces, with the definitions that their assets had by then.
     pub(super) instructions: Vec<FoundInstruction>,
 }
@@ -39,11 +43,15 @@ pub(super) struct DetailView {
     /// The same cause in words.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail_message: Option<String>,
+    /// Only with the detail `rule_failed`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rule: Option<RuleRefusalView>,
 }
 
 impl Explanation {
     pub(super) const EMPTY: &Self = &Self {
         detail: None,
+        rule: None,
         instructions: Vec::new(),
     };
 
@@ -51,6 +59,7 @@ impl Explanation {
         DetailView {
             detail: self.detail.map(Detail::code),
             detail_message: self.detail.map(|detail| detail.to_string()),
+            rule: self.rule.clone(),
         }
     }
 }
@@ -70,7 +79,8 @@ pub(super) fn explain(
             outcome,
             Outcome::Failed(Reason::NotPermitted { .. } | Reason::RequirementFailed { .. })
         );
-        (is_refused || !instructions.is_empty()).then_some((version, instructions, is_refused))
+        let refused = is_refused.then_some((outcome, operations));
+        (is_refused || !instructions.is_empty()).then_some((version, instructions, refused))
     });
     let candidates: Vec<_> = candidates.collect();
     if candidates.is_empty() {
@@ -83,13 +93,42 @@ pub(super) fn explain(
             assets: BTreeMap::new(),
             issuers: BTreeMap::new(),
         };
-        let explained = candidates.into_iter().map(|(version, instructions, is_refused)| {
-            let detail = if is_refused { reader.detail(version)? } else { None };
+        let mut messages = RuleMessages::default();
+        let explained = candidates.into_iter().map(|(version, instructions, refused)| {
+            let cause = refused.map(|refused| read_cause(&reader.view, &mut messages, version, refused));
+            let (detail, rule) = cause.transpose()?.unwrap_or_default();
             let instructions = reader.confirm(version, instructions)?;
-            Ok((version.position, Explanation { detail, instructions }))
+            Ok((
+                version.position,
+                Explanation {
+                    detail,
+                    rule,
+                    instructions,
+                },
+            ))
         });
         explained.collect()
     })
+}
+
+/// The detail that this node has stored for the transaction at `version`, and the rule that it names.
+pub(super) fn read_cause(
+    view: &ReadView<'_>,
+    messages: &mut RuleMessages,
+    version: Version,
+    (outcome, operations): (Outcome, &[Operation]),
+) -> Result<(Option<Detail>, Option<RuleRefusalView>), StoreError> {
+    let text = match view.detail_text(version) {
+        Err(StoreError::NotHere { .. }) => None,
+        text => text?,
+    };
+    let detail = text.as_ref().map(|text| text.detail);
+    let rule = text.and_then(|text| RuleRefusal::named_by(text, outcome, operations));
+    Ok((
+        detail,
+        rule.map(|rule| messages.describe(view, rule, version.height))
+            .transpose()?,
+    ))
 }
 
 /// The issuer who had taken over the instruction's asset before the transaction at `version`. `None` if there is none,
@@ -131,13 +170,6 @@ struct KnownAsset {
 }
 
 impl ExplanationReader<'_> {
-    fn detail(&self, version: Version) -> Result<Option<Detail>, StoreError> {
-        match self.view.detail(version) {
-            Err(StoreError::NotHere { .. }) => Ok(None),
-            detail => detail,
-        }
-    }
-
     /// Drops the puts that only look like instructions, and gives the others their true definitions.
     fn confirm(&mut self, version: Version, found: Vec<FoundInstruction>) -> Result<Vec<FoundInstruction>, StoreError> {
         let mut confirmed = Vec::with_capacity(found.len());

@@ -11,7 +11,7 @@ use quipu_crypto::key::PublicKey;
 use quipu_ledger::asset::Decimals;
 use quipu_ledger::intent::IntentId;
 use quipu_ledger::operation::Version;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 use utoipa::ToSchema;
 
 /// An unsigned integer, as a decimal string.
@@ -30,8 +30,8 @@ pub(super) struct Decimal(String);
 pub(super) struct Digest([u8; 32]);
 
 /// Bytes: a string if they are valid UTF-8, otherwise an object with their hex encoding.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[serde(untagged)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(untagged, expecting = "expected a string, or an object with the field 'hex'")]
 #[non_exhaustive]
 pub enum Text {
     /// Bytes that are valid UTF-8.

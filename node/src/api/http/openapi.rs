@@ -14,7 +14,7 @@ use utoipa::{Modify, OpenApi};
 use super::problem::Problem;
 use super::routes::{
     accounts, assets, blocks, events, governance, history, instructions, intents, links, login, network, owners,
-    search, shards, state, statement, transactions,
+    rule_trial, rules, search, shards, state, statement, transactions,
 };
 
 /// Error responses of every route.
@@ -52,6 +52,7 @@ const AUTH_ERRORS: [(&str, &str); 1] = [("401", "The token is missing or unknown
         state::list, state::get, history::history, state::proof, owners::get,
         assets::find, assets::list, assets::get, accounts::list, accounts::get, statement::get, accounts::holds,
         instructions::get,
+        rules::get, rule_trial::post,
         links::list, intents::list, intents::get, shards::get, shards::keys,
         network::network, network::nodes, network::status, governance::get,
         events::follow,
@@ -102,7 +103,17 @@ impl Modify for SecurityAndErrors {
 
 /// Generates the API description.
 pub(super) fn document() -> Document {
-    ApiDoc::openapi()
+    let mut document = ApiDoc::openapi();
+    // A literal path hides the template that matches it, so the namespace `try` needs an operation of its own.
+    let paths = &mut document.paths.paths;
+    let template = paths.get("/v1/rules/{namespace}").and_then(|item| item.get.clone());
+    if let Some((mut get, item)) = template.zip(paths.get_mut("/v1/rules/try")) {
+        get.operation_id = Some("get_rules_of_namespace_try".to_owned());
+        get.summary = Some("Get the rules of the namespace named `try`".to_owned());
+        get.parameters.get_or_insert_default().remove(0);
+        item.get = Some(get);
+    }
+    document
 }
 
 /// `GET /openapi.json`

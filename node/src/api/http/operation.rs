@@ -1,7 +1,7 @@
 //! JSON forms of a transaction's operations: in full, as outlines without values, and as keys only.
 
 use quipu_ledger::operation::{Condition, Operation};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
@@ -50,9 +50,9 @@ pub(super) struct KeyView {
     key: Text,
 }
 
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-enum OperationKind {
+pub(super) enum OperationKind {
     Put,
     Delete,
     Require,

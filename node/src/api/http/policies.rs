@@ -6,6 +6,7 @@ use quipu_ledger::governance::{Level, policy_key, system_namespace};
 use quipu_ledger::intent::IntentId;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::Policy;
+use quipu_ledger::state::StateEntry;
 use quipu_ledger::store::{ReadView, Store, StoreError};
 use quipu_ledger::{asset, codec};
 use serde::Serialize;
@@ -111,13 +112,18 @@ impl Records<'_> {
         namespace: &Namespace,
         key: &[u8],
     ) -> Result<Option<(T, Version)>, Problem> {
-        // The history is needed only if the record has changed since. A node that joined from a snapshot may lack it.
-        let entry = self.read(|view| match view.get(namespace, key)? {
-            Some(entry) if entry.version.height > self.height => view.get_at(namespace, key, self.height),
-            unchanged => Ok(unchanged),
-        })?;
+        let entry = self.get_entry(namespace, key)?;
         let decoded = entry.map(|entry| Ok((decode_record(&entry.value)?, entry.version)));
         decoded.transpose()
+    }
+
+    /// Like [`Self::get`], without decoding.
+    pub(super) fn get_entry(&self, namespace: &Namespace, key: &[u8]) -> Result<Option<StateEntry>, Problem> {
+        // The history is needed only if the record has changed since. A node that joined from a snapshot may lack it.
+        self.read(|view| match view.get(namespace, key)? {
+            Some(entry) if entry.version.height > self.height => view.get_at(namespace, key, self.height),
+            unchanged => Ok(unchanged),
+        })
     }
 
     /// Reads and decodes a status or a nominee.

@@ -144,6 +144,12 @@ pub(super) const TOO_MANY_REQUESTS: ProblemType = (
     "Too many requests from this address",
     "reduce the request rate, or raise `requests_per_second` in [http] of the node's configuration",
 );
+pub(super) const READ_ON_OTHER_SHARD: ProblemType = (
+    "read_on_other_shard",
+    StatusCode::UNPROCESSABLE_ENTITY,
+    "A rule reads a key of another shard",
+    "rules read only their own shard, and keys with the same {tag} are always on one shard",
+);
 const MALFORMED: ProblemType = (
     "malformed",
     StatusCode::BAD_REQUEST,

@@ -13,6 +13,8 @@ pub(super) mod links;
 pub(super) mod login;
 pub(super) mod network;
 pub(super) mod owners;
+pub(super) mod rule_trial;
+pub(super) mod rules;
 pub(super) mod search;
 pub(super) mod shards;
 pub(super) mod state;

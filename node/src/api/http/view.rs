@@ -10,3 +10,4 @@ pub use super::routes::history::{OriginView, VersionView};
 pub use super::routes::network::{MemberView, StatusView};
 pub use super::routes::state::EntryView;
 pub use super::routes::statement::PostingView;
+pub use super::rule_lists::RuleView;

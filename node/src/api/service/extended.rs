@@ -100,6 +100,10 @@ impl ClientService {
                 })
                 .await
             }
+            ExtendedRequestBody::Values { keys, before } => {
+                self.serve_read(Consistency::Linearizable, || self.values(&keys, before))
+                    .await
+            }
             _ => ResponseBody::Unavailable(Unavailable::Invalid(
                 "this node does not support the request".to_owned(),
             )),
@@ -119,7 +123,7 @@ impl ClientService {
     }
 
     fn detail(&self, version: Version) -> Result<ResponseBody, StoreError> {
-        let detail = self.store.view()?.detail(version)?;
-        Ok(ExtendedResponseBody::Detail(detail.map(|detail| detail.code().to_owned())).to_response())
+        let detail = self.store.view()?.detail_text(version)?;
+        Ok(ExtendedResponseBody::Detail(detail.map(|detail| detail.to_string())).to_response())
     }
 }

@@ -15,7 +15,7 @@ use super::{ClientService, MAX_PAGE_BYTES, clamp_page_size};
 const MAX_COUNTED_KEYS: u64 = 200_000;
 
 /// Why the ledger cannot say what `key` holds, if the namespace is sharded.
-pub(super) fn check_served(
+pub(crate) fn check_served(
     view: &ReadView<'_>,
     namespace: &Namespace,
     key: &[u8],

@@ -18,8 +18,8 @@ use crate::api::service::LinkRecords;
 /// The protocol level and the policies of the chain.
 #[derive(Debug, Serialize, ToSchema)]
 pub(in crate::api::http) struct GovernanceView {
-    /// The chain's protocol level. Policies need level 1, links and intents level 2, shards level 3, and freezes
-    /// and refunds level 4.
+    /// The chain's protocol level. Policies need level 1, links and intents level 2, shards level 3, freezes
+    /// and refunds level 4, and rules level 5.
     level: Number,
     /// False if a membership has listed the system namespace, which keeps the chain at level 0 for ever.
     upgradable: bool,
@@ -32,6 +32,9 @@ pub(in crate::api::http) struct GovernanceView {
     /// The sharded namespaces, sorted by name; absent if there is none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     sharded: Vec<String>,
+    /// The namespaces that have application rules, sorted by name; absent if there is none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ruled: Vec<String>,
     /// This is in force after the block at this height.
     height: Number,
 }
@@ -81,6 +84,7 @@ pub(in crate::api::http) async fn get(
         next_sequence: governance.next_sequence.into(),
         policies: policies.collect(),
         sharded: shards.into_iter().map(|(name, _)| name).collect(),
+        ruled: api.rules_in_force()?.into_keys().map(String::from).collect(),
         height: governance.height.into(),
     })
 }

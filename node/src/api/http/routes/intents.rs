@@ -24,6 +24,7 @@ use crate::api::http::operation::OperationView;
 use crate::api::http::params::Params;
 use crate::api::http::problem::{NOT_FOUND, Problem};
 use crate::api::http::rate_limit::MemoryReservation;
+use crate::api::http::rule_lists::{RuleMessages, RuleRefusalView};
 use crate::api::http::{Api, explanation};
 
 /// A page of the intents that are in doubt.
@@ -92,6 +93,9 @@ pub(in crate::api::http) struct IntentView {
     status: Option<&'static str>,
     /// The stable code of the cause, if this ledger has refused it.
     refusal: Option<String>,
+    /// Only if the cause is `rule_failed`, and this node has executed the refusal itself.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rule: Option<RuleRefusalView>,
     /// `commit` or `abort`; null unless this is the home ledger, and it has decided.
     decision: Option<&'static str>,
     /// With the decision: the ledgers that have a leg.
@@ -159,7 +163,9 @@ pub(in crate::api::http) async fn get(
     let (id, consistency): (IntentId, _) = (params.parse_segment(2, "id")?, params.take_consistency()?);
     params.reject_unknown()?;
     let state = LinkState::open(&api, consistency).await?;
-    let record = state.get(&StatusRecord::key(id), StatusRecord::decode)?;
+    let (record, version) = state
+        .get_versioned(&StatusRecord::key(id), StatusRecord::decode)?
+        .unzip();
     let decision = state.get(&DecisionRecord::key(id), DecisionRecord::decode)?;
     if record.is_none() && decision.is_none() {
         let detail = format!("this ledger has not prepared, refused or decided the intent {id}");
@@ -169,6 +175,8 @@ pub(in crate::api::http) async fn get(
     let open = state.get_versioned(format!("{OPEN_PREFIX}{home}/{id}").as_bytes(), SignedIntent::decode)?;
     let open = open.map(|(signed, version)| IntentDescriber::new(&api, &state)?.describe(&signed.intent, version));
     let status = record.map(|record| record.status);
+    let (messages, step) = (&mut RuleMessages::default(), (Outcome::Applied, &[][..]));
+    let cause = version.map(|version| state.read(|view| explanation::read_cause(view, messages, version, step)));
     memory.json(&IntentView {
         id: id.into(),
         home: home.into(),
@@ -177,6 +185,7 @@ pub(in crate::api::http) async fn get(
             Some(IntentStatus::Refused(code)) => Some(code.as_str().to_owned()),
             _ => None,
         },
+        rule: cause.transpose()?.and_then(|(_, rule)| rule),
         decision: decision.as_ref().map(|record| record.decision.name()),
         ledgers: decision.map(|record| record.ledgers.into_iter().map(Digest::from).collect()),
         open: open.transpose()?,

@@ -19,6 +19,7 @@ use quipu_ledger::block::{Block, Items};
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation};
 use quipu_ledger::policy::Policy;
+use quipu_ledger::rule_list::CompiledRules;
 use serde::Serialize;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -105,6 +106,17 @@ pub(in crate::api::http) struct NamespaceView {
     writers: Vec<String>,
     /// `write-once`, `owned` or `assets`; null if the namespace has no policy.
     policy: Option<&'static str>,
+    /// Only if the namespace has application rules.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules: Option<RulesSummary>,
+}
+
+/// What a client must know about the rules of a namespace before it writes there.
+#[derive(Debug, Serialize, ToSchema)]
+struct RulesSummary {
+    count: Number,
+    /// Whether a rule calls `get` or `raw`, so that transactions must declare reads.
+    reads: bool,
 }
 
 /// The status of every node.
@@ -213,7 +225,10 @@ pub(in crate::api::http) async fn network(
     let level = governance
         .as_ref()
         .map_or(Level::INITIAL, |governance| governance.level);
-    let namespace = |rights| NamespaceView::new(rights, governance.as_ref());
+    let rules = api.rules_in_force()?;
+    let namespace = |rights: &NamespaceRights| {
+        NamespaceView::new(rights, governance.as_ref(), rules.get(&rights.name).map(Arc::as_ref))
+    };
     let node = |node: &Node| NodeView {
         slot: node.slot.into(),
         name: node.name.clone(),
@@ -427,7 +442,7 @@ impl From<&Member> for MemberView {
 }
 
 impl NamespaceView {
-    fn new(namespace: &NamespaceRights, governance: Option<&ChainGovernance>) -> Self {
+    fn new(namespace: &NamespaceRights, governance: Option<&ChainGovernance>, rules: Option<&CompiledRules>) -> Self {
         let writer = |grant: &Grant| match grant {
             Grant::Everyone => "everyone".to_owned(),
             Grant::Role(name) => format!("role {name}"),
@@ -437,6 +452,10 @@ impl NamespaceView {
         Self {
             name: namespace.name.to_string(),
             writers: namespace.writers.iter().map(writer).collect(),
+            rules: rules.map(|rules| RulesSummary {
+                count: rules.list().0.len().into(),
+                reads: rules.reads_other_keys(),
+            }),
             policy: governance
                 .and_then(|governance| governance.policy(&namespace.name))
                 .map(Policy::name),

@@ -1,0 +1,191 @@
+//! Application rules: reading them, declaring the keys that they read, and explaining their refusals.
+//!
+//! A [`Writer`](crate::Writer) declares reads by itself. A program that signs its own transactions calls
+//! [`Client::declare_reads`] first. Rules and values are as a node reports them, and the ledger gives the verdict.
+
+mod cache;
+mod declare;
+mod explain;
+
+use std::fmt;
+use std::time::Duration;
+
+use quipu_crypto::id::{Height, TransactionId};
+use quipu_crypto::key::PublicKey;
+use quipu_ledger::display::escape_inline;
+use quipu_ledger::governance::{Level, system_namespace};
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::Detail;
+use quipu_ledger::result::{Outcome, Reason};
+use quipu_ledger::rule_list::{DetailText, Refusal, RuleList};
+use serde::Serialize;
+
+pub(super) use self::cache::RuleCache;
+pub use self::explain::Explained;
+use crate::protocol::TransactionStatus;
+use crate::{Client, ClientError, ReadError};
+
+/// How often one write is signed, at most, because its declared reads were outdated.
+pub const MAX_ATTEMPTS: usize = 5;
+/// An evaluation outside the ledger gives up once it has loaded more than this many bytes of values.
+pub const MAX_LOADED_BYTES: usize = 32 * 1024 * 1024;
+/// The longest wait for a rule's message. No node may have it, and the refusal is known without it.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The rule that refused a write. It is displayed with control characters escaped.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct RuleRefusal {
+    /// The rule's namespace. `None` if the transaction's operations are not known.
+    pub namespace: Option<Namespace>,
+    /// The rule's name.
+    pub name: String,
+    /// The message that the rule had then. `None` if it could not be read.
+    pub message: Option<String>,
+}
+
+/// Why rules could not be evaluated.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RulesError {
+    /// A read failed.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The sender, or the signer of a leg, is not in the membership.
+    #[error("the key {0} is not a member's, so no rules run for it")]
+    UnknownSender(PublicKey),
+    /// A rule reads this key, given without its bucket, and the shard of the write does not serve it.
+    #[error(
+        "a rule reads the key '{key}' of namespace {0}, which is on another shard; give related keys a common {{tag}}",
+        key = escape_inline(.1)
+    )]
+    OtherShard(Namespace, Vec<u8>),
+    /// The rules need more than [`MAX_LOADED_BYTES`], or far more keys than a transaction can name.
+    #[error("the rules need too many keys, or more than 32 MiB of values; split the transaction")]
+    TooLarge,
+    /// The transaction is in no executed block.
+    #[error("transaction {0} is in no executed block")]
+    UnknownTransaction(TransactionId),
+    /// The evaluation needs history from before this height, and no node that responded has it.
+    #[error(
+        "the transaction, its rules or the values that they read are from before block {0}, and the nodes have pruned \
+         that history or joined later; ask a node that has the whole chain or an archive"
+    )]
+    HistoryUnavailable(Height),
+}
+
+impl RuleRefusal {
+    /// The rule that `text` names, still without its message. `None` unless the detail is `rule_failed`.
+    #[doc(hidden)] // For the HTTP API of `quipu-node`.
+    #[must_use]
+    pub fn named_by(text: DetailText, outcome: Outcome, operations: &[Operation]) -> Option<Self> {
+        let failed = match outcome {
+            Outcome::Failed(Reason::RequirementFailed { operation }) => {
+                operations.get(usize::try_from(operation).ok()?)
+            }
+            _ => None,
+        };
+        Some(Self {
+            namespace: text.namespace.or_else(|| failed.map(Operation::namespace).cloned()),
+            name: text.rule.filter(|_| text.detail == Detail::RuleFailed)?,
+            message: None,
+        })
+    }
+}
+
+impl From<&Refusal> for RuleRefusal {
+    fn from(refusal: &Refusal) -> Self {
+        Self {
+            namespace: Some(refusal.namespace.clone()),
+            name: refusal.rule.name.clone(),
+            message: Some(refusal.rule.message.clone()),
+        }
+    }
+}
+
+impl fmt::Display for RuleRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "rule '{}'", self.name)?;
+        if let Some(namespace) = &self.namespace {
+            write!(f, " of namespace {namespace}")?;
+        }
+        match self.message.as_deref() {
+            None | Some("") => Ok(()),
+            Some(message) => write!(f, ": {}", escape_inline(message.as_bytes())),
+        }
+    }
+}
+
+impl Client {
+    /// Reads the rules of a namespace, now or after the block `at`. The list is empty if it has none. The read is
+    /// linearizable, and works with nodes of every release.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn rules(
+        &self,
+        namespace: &Namespace,
+        at: Option<Height>,
+        timeout: Duration,
+    ) -> Result<RuleList, ReadError> {
+        let Some(record) = self.rules_record(namespace, at, timeout).await? else {
+            return Ok(RuleList::default());
+        };
+        // At level 0 the record can be ordinary data, if the membership has listed the system namespace.
+        match self.governance(timeout).await {
+            Ok(chain) if chain.level >= Level::RULES => RuleList::decode(&record).map_err(|_| ReadError::Mismatch),
+            Ok(_) | Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(RuleList::default()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The record is never deleted, so this needs its history, which may be pruned, only if it has changed since `at`.
+    async fn rules_record(
+        &self,
+        namespace: &Namespace,
+        at: Option<Height>,
+        timeout: Duration,
+    ) -> Result<Option<Vec<u8>>, ReadError> {
+        let (system, key) = (system_namespace(), RuleList::key(namespace));
+        let (mut entry, executed) = self.read_entry(&system, &key, None, timeout).await?;
+        let wanted = at.unwrap_or(executed);
+        if wanted > executed {
+            return Err(ReadError::NotExecuted { wanted, executed });
+        }
+        if entry.as_ref().is_some_and(|entry| entry.version.height > wanted) {
+            (entry, _) = self.read_entry(&system, &key, at, timeout).await?;
+        }
+        Ok(entry.map(|entry| entry.value))
+    }
+
+    /// Like [`Self::detail`], and also returns the rule if one refused the transaction, which has these `operations`.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn refusal(
+        &self,
+        status: &TransactionStatus,
+        operations: &[Operation],
+        timeout: Duration,
+    ) -> Result<(Option<Detail>, Option<RuleRefusal>), ReadError> {
+        let Some(text) = self.failure_text(status, timeout).await? else {
+            return Ok((None, None));
+        };
+        let (detail, mut rule) = (text.detail, RuleRefusal::named_by(text, status.outcome, operations));
+        if let Some(rule) = &mut rule {
+            rule.message = Box::pin(self.rule_message(rule, status.version.height, timeout)).await;
+        }
+        Ok((Some(detail), rule))
+    }
+
+    /// The message of a rule that refused a write in the block at `height`.
+    pub(crate) async fn rule_message(&self, rule: &RuleRefusal, height: Height, timeout: Duration) -> Option<String> {
+        let read = self.rules_record(
+            rule.namespace.as_ref()?,
+            height.previous(),
+            timeout.min(MESSAGE_TIMEOUT),
+        );
+        let list = RuleList::decode(&read.await.ok()??).ok()?;
+        Some(list.find(&rule.name)?.message.clone())
+    }
+}

@@ -1,0 +1,128 @@
+//! The client's cache of rules and members.
+//!
+//! That a namespace's rules read no keys is believed until the ledger answers `undeclared_read`, so writes there cost
+//! no further request. Everything else expires, because no refusal shows that a declared read has become needless.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use parking_lot::RwLock;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::rule_list::{CompiledRules, RuleList};
+use tokio::sync::OnceCell;
+use tokio::time::Instant;
+
+use crate::client::values::Values;
+use crate::{Client, ReadError};
+
+const MAX_AGE: Duration = Duration::from_secs(5);
+
+pub(super) type RulesByNamespace = BTreeMap<Namespace, Arc<CompiledRules>>;
+
+#[derive(Debug, Default)]
+pub(in crate::client) struct RuleCache {
+    /// The namespaces in which no rule calls `get` or `raw`.
+    without_reads: RwLock<BTreeSet<Namespace>>,
+    known: RwLock<Option<Arc<KnownRules>>>,
+    /// Held while `known` is being read, so that concurrent writes share the requests.
+    loading: tokio::sync::Mutex<()>,
+}
+
+/// What an evaluation needs, apart from the values of its keys.
+#[derive(Clone, Debug)]
+pub(super) struct KnownRules {
+    pub(super) all: RulesByNamespace,
+    /// Only the rules that call `get` or `raw`, which suffice to declare reads.
+    pub(super) reading: RulesByNamespace,
+    /// Read at its first use, because writes without reading rules never need it.
+    membership: Arc<OnceCell<Membership>>,
+    /// The policy records and shard records that evaluations have asked for.
+    pub(super) layout: Arc<RwLock<Values>>,
+    read_at: Instant,
+}
+
+pub(super) fn compile(list: RuleList) -> Result<Arc<CompiledRules>, ReadError> {
+    list.compile().map(Arc::new).map_err(|_| ReadError::Mismatch)
+}
+
+impl KnownRules {
+    pub(super) async fn membership(&self, client: &Client, timeout: Duration) -> Result<&Membership, ReadError> {
+        // Concurrent callers take turns if the read fails, so the wait counts against the timeout.
+        let started = Instant::now();
+        let read = || Box::pin(client.membership(timeout.saturating_sub(started.elapsed())));
+        self.membership.get_or_try_init(read).await
+    }
+}
+
+impl RuleCache {
+    pub(super) fn may_read(&self, namespace: &Namespace) -> bool {
+        !self.without_reads.read().contains(namespace)
+    }
+
+    fn current(&self) -> Option<Arc<KnownRules>> {
+        self.known
+            .read()
+            .clone()
+            .filter(|known| known.read_at.elapsed() < MAX_AGE)
+    }
+}
+
+impl Client {
+    /// Drops the cached rules and members, so that the next evaluation reads them again.
+    pub fn forget_rules(&self) {
+        *self.0.rules.known.write() = None;
+        self.0.rules.without_reads.write().clear();
+    }
+
+    /// Returns the cache, once it has the rules of `namespaces`.
+    pub(super) async fn known_rules(
+        &self,
+        namespaces: &BTreeSet<&Namespace>,
+        timeout: Duration,
+    ) -> Result<Arc<KnownRules>, ReadError> {
+        let cache = &self.0.rules;
+        let suffices = |known: &Arc<KnownRules>| namespaces.iter().all(|name| known.all.contains_key(*name));
+        if let Some(known) = cache.current().filter(suffices) {
+            return Ok(known);
+        }
+        let started = Instant::now();
+        let _loading = tokio::time::timeout(timeout, cache.loading.lock()).await;
+        match cache.current() {
+            Some(known) if suffices(&known) => Ok(known),
+            _ => Box::pin(self.load_rules(namespaces, timeout.saturating_sub(started.elapsed()))).await,
+        }
+    }
+
+    async fn load_rules(
+        &self,
+        namespaces: &BTreeSet<&Namespace>,
+        timeout: Duration,
+    ) -> Result<Arc<KnownRules>, ReadError> {
+        let lists = try_join_all(namespaces.iter().map(|name| self.rules(name, None, timeout))).await?;
+        let mut known = self.0.rules.current().map_or_else(
+            || KnownRules {
+                all: BTreeMap::new(),
+                reading: BTreeMap::new(),
+                membership: Arc::default(),
+                layout: Arc::default(),
+                read_at: Instant::now(),
+            },
+            Arc::unwrap_or_clone,
+        );
+        for (&namespace, mut list) in namespaces.iter().zip(lists) {
+            known.all.insert(namespace.clone(), compile(list.clone())?);
+            list.0
+                .retain(|rule| compile(RuleList(vec![rule.clone()])).is_ok_and(|one| one.reads_other_keys()));
+            if list.0.is_empty() {
+                self.0.rules.without_reads.write().insert(namespace.clone());
+            } else {
+                self.0.rules.without_reads.write().remove(namespace);
+            }
+            known.reading.insert(namespace.clone(), compile(list)?);
+        }
+        Ok(Arc::clone(self.0.rules.known.write().insert(Arc::new(known))))
+    }
+}

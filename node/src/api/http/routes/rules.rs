@@ -1,0 +1,62 @@
+//! The route for the application rules of a namespace.
+
+use axum::extract::State;
+use axum::response::Response;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::api::http::Api;
+use crate::api::http::json::{Number, TransactionPosition};
+use crate::api::http::params::Params;
+use crate::api::http::problem::Problem;
+use crate::api::http::rate_limit::MemoryReservation;
+use crate::api::http::rule_lists::RuleListView;
+
+/// The rules of a namespace at one height.
+#[derive(Debug, Serialize, ToSchema)]
+pub(in crate::api::http) struct RulesView {
+    #[serde(flatten)]
+    list: RuleListView,
+    /// Whether a rule calls `get` or `raw`, so that transactions must declare reads.
+    reads: bool,
+    /// The transaction that set the rules; null if none has.
+    version: Option<TransactionPosition>,
+    /// The rules are in force after the block at this height.
+    height: Number,
+}
+
+/// Get the rules of a namespace
+#[utoipa::path(
+    get,
+    path = "/v1/rules/{namespace}",
+    operation_id = "get_rules",
+    tag = "rules",
+    params(
+        ("namespace" = String, Path, description = "The namespace"),
+        ("at" = Option<Number>, Query, description = "Reads the rules as they were after this block"),
+        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
+            description = "`linearizable` (default), or `local`, which may be stale"),
+    ),
+    responses(
+        (status = 200, description = "The rules; the list is empty if there are none", body = RulesView),
+        (status = 404, description = "This node lacks the history for `at`"),
+    ),
+)]
+pub(in crate::api::http) async fn get(
+    State(api): State<Api>,
+    memory: MemoryReservation,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let (namespace, at) = (params.dotted_namespace(2)?, params.take_parsed("at")?);
+    let consistency = params.take_consistency()?;
+    params.reject_unknown()?;
+    api.service.prepare_read(consistency).await?;
+    let records = api.records(at)?;
+    let (rules, version) = api.rule_list(&records, &namespace)?.unzip();
+    memory.json(&RulesView {
+        list: RuleListView::new(&namespace, rules.as_ref().map_or(&[], |rules| &rules.list().0)),
+        reads: rules.is_some_and(|rules| rules.reads_other_keys()),
+        version: version.map(Into::into),
+        height: records.height.into(),
+    })
+}
