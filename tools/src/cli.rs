@@ -16,7 +16,7 @@ use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
 use crate::commands::audit::{archive, evidence, export, import, mapreduce, proof, receipt, verify};
-use crate::commands::data::{asset, block, get, history, owner, scan, tx, watch};
+use crate::commands::data::{asset, block, get, history, owner, rules, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::linked::{intent, link, relay, shard};
 use crate::commands::ops::{backup, doctor, top};
@@ -76,6 +76,12 @@ pub(crate) enum Command {
     /// subcommand except `list` and `show` is a membership change, which administrators must approve.
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),
+    /// Write, test and install rules, with which every node checks the writes to a namespace.
+    ///
+    /// A rule is a condition in a subset of CEL, the Common Expression Language. It sees the old and the new value, the
+    /// sender, the time and other keys, and can only refuse. Commands that write declare the keys that rules read.
+    #[command(subcommand)]
+    Rules(rules::RulesCommand),
     /// Show and set the network's parameters, such as the number of approvals that a change needs.
     ///
     /// Parameters start with their values in the genesis, and are the same on all nodes. Setting one is a membership
@@ -270,6 +276,7 @@ impl Command {
             Self::Member(command) => command.run(global, *output),
             Self::Organisation(command) => command.run(global, *output),
             Self::Namespace(command) => command.run(global, *output),
+            Self::Rules(command) => command.run(global, *output),
             Self::Parameter(command) => command.run(global, *output),
             Self::Request(command) => command.run(global, *output),
             Self::Key(command) => command.run(*output),

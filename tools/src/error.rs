@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quipu_client::ClientError;
 use quipu_client::change_request::RequestFileError;
 use quipu_client::protocol::{ChangeRejection, CloseCode, Rejection, Unavailable};
+use quipu_client::rules::RuleRefusal;
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file::KeyFileError;
 use quipu_genesis::ReadError;
@@ -19,6 +20,7 @@ use quipu_genesis::file::FileError;
 use quipu_genesis::text::write_time;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::policy::Detail;
+use quipu_ledger::rule_list::Refusal;
 use quipu_node::passphrase::PassphraseFileError;
 
 /// Clock skew up to which the network's time is not reported as being ahead.
@@ -68,6 +70,8 @@ pub(crate) struct CliError {
     pub(crate) hint: String,
     /// The precise cause, if a policy or the rules of governance refused.
     pub(crate) detail: Option<Detail>,
+    /// The application rule that refused.
+    pub(crate) rule: Option<Box<RuleRefusal>>,
 }
 
 impl CliError {
@@ -78,6 +82,7 @@ impl CliError {
             message: message.to_string(),
             hint: String::new(),
             detail: None,
+            rule: None,
         }
     }
 
@@ -125,6 +130,19 @@ impl CliError {
     pub(crate) const fn detail(mut self, detail: Option<Detail>) -> Self {
         self.detail = detail;
         self
+    }
+
+    #[must_use]
+    pub(crate) fn rule(mut self, rule: Option<&RuleRefusal>) -> Self {
+        self.rule = rule.cloned().map(Box::new);
+        self
+    }
+}
+
+impl From<&Refusal> for CliError {
+    fn from(refusal: &Refusal) -> Self {
+        let rule = RuleRefusal::from(refusal);
+        Self::refused(refusal.detail, &rule).rule(Some(&rule))
     }
 }
 

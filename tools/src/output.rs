@@ -11,6 +11,7 @@ pub(crate) mod instructions;
 pub(crate) mod intents;
 pub(crate) mod json;
 pub(crate) mod progress;
+pub(crate) mod rules;
 pub(crate) mod table;
 pub(crate) mod tolerance;
 
@@ -158,7 +159,7 @@ const fn exit_code(exit: ExitKind) -> u8 {
 fn error_object(failure: &CliError) -> Value {
     let hint = (!failure.hint.is_empty()).then_some(&failure.hint);
     let error = json!({"code": failure.code, "message": failure.message, "hint": hint});
-    json!({"error": json::with_detail(error, failure.detail)})
+    json!({"error": json::with_detail(error, failure.detail, failure.rule.as_deref())})
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 
 use clap::ArgMatches;
+use quipu_crypto::id::Height;
 use quipu_ledger::operation::Namespace;
 
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -37,12 +38,13 @@ fn scope(command: &[&str]) -> Option<Scope> {
         ["member" | "organisation" | "namespace" | "parameter", "list" | "show"] => Scope::Settings,
         ["member" | "organisation" | "namespace" | "parameter", _]
         | ["network", "upgrade"]
+        | ["rules", "set" | "show" | "explain"]
         | ["request", "send"]
         | ["tx", "show" | "submit"]
         | ["receipt", "get"]
         | ["shard", "list" | "move" | "remove"]
         | ["relay"] => Scope::AllShards,
-        ["get" | "scan" | "history"] | ["tx", "put" | "delete" | "apply" | "import"] => Scope::Keys,
+        ["get" | "scan" | "history"] | ["tx", "put" | "delete" | "apply" | "import"] | ["rules", "try"] => Scope::Keys,
         ["node" | "block" | "link", _] | ["watch" | "top" | "bench"] | ["backup", "create"] | ["archive", "status"] => {
             Scope::OneShard
         }
@@ -51,6 +53,7 @@ fn scope(command: &[&str]) -> Option<Scope> {
             _,
         ]
         | ["receipt" | "evidence" | "proof" | "archive" | "backup", _]
+        | ["rules", "eval" | "test"]
         | ["doctor" | "verify" | "audit" | "export" | "import" | "completions" | "man"] => Scope::Unaffected,
         _ => return None,
     })
@@ -67,9 +70,11 @@ pub(super) fn resolve(global: &mut GlobalArgs, mut matches: &ArgMatches, output:
         command.push(name);
         matches = inner;
     }
+    let is_at_height = command == ["rules", "show"] && option::<Height>(matches, "at").is_some();
+    let is_for_one = is_at_height || option(matches, "this_shard") == Some(true);
     let scope = match scope(&command) {
         Some(Scope::Unaffected) => return Ok(()),
-        Some(scope) if scope != Scope::OneShard && option(matches, "this_shard") != Some(true) => scope,
+        Some(scope) if scope != Scope::OneShard && !is_for_one => scope,
         _ => {
             let text = format!(
                 "this `quipu {}` works on one ledger, but the network has {} shards",
@@ -87,7 +92,8 @@ pub(super) fn resolve(global: &mut GlobalArgs, mut matches: &ArgMatches, output:
     };
     if let Some(other) = dirs.iter().find(|dir| is_running(dir)).filter(|dir| *dir != first) {
         let other = global.for_ledger(other);
-        if scope != Scope::Keys || uses_only_sharded(&other, &identity, matches, command == ["tx", "apply"])? {
+        let is_apply = matches!(*command, ["tx", "apply"] | ["rules", "try"]);
+        if scope != Scope::Keys || uses_only_sharded(&other, &identity, matches, is_apply)? {
             *global = other;
         }
     }

@@ -53,7 +53,8 @@ pub(crate) enum NetworkCommand {
     ///
     /// Works for any network. Every node must be running a program that implements the level; `quipu network status`
     /// shows which do. An upgrade cannot be rolled back. Needs the administrators' approval, and a member's key to send
-    /// it. `quipu namespace add --policy` includes the upgrade that it needs. Update every `quipu relay` too.
+    /// it. `quipu namespace add --policy` and `quipu rules set` include the upgrade that they need. Update every `quipu
+    /// relay` too.
     Upgrade(Upgrade),
     /// Stop one node of a development network.
     ///

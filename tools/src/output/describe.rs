@@ -91,7 +91,7 @@ pub(crate) fn possible_causes(reason: Reason, operations: &[Operation]) -> Strin
     };
     match reason {
         Reason::RequirementFailed { operation } if is_write(operation) => {
-            format!("operation {operation}: the namespace's policy refused it")
+            format!("operation {operation}: the namespace's policy or one of its rules refused it")
         }
         Reason::NotPermitted { operation } if is_write(operation) => format!(
             "operation {operation}: the sender may not write in this namespace, or its policy does not let the sender \

@@ -1,5 +1,6 @@
 //! JSON forms of ledger data that several commands print.
 
+use quipu_client::rules::RuleRefusal;
 use quipu_genesis::text;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Operation;
@@ -8,13 +9,14 @@ use quipu_ledger::shard::{Bucket, plain_key};
 use quipu_node::api::http::view::MemberView;
 use serde_json::{Value, json};
 
-use super::format::{bytes_json, with_fields};
+use super::format::{bytes_json, to_json, with_fields};
 
-/// Adds the code of a policy's refusal to a JSON object, if there is one.
-pub(crate) fn with_detail(object: Value, detail: Option<Detail>) -> Value {
-    match detail {
-        Some(detail) => with_fields(object, [("detail", json!(detail.code()))]),
-        None => object,
+/// Adds the code of a refusal to a JSON object, if there is one, and the rule that refused.
+pub(crate) fn with_detail(object: Value, detail: Option<Detail>, rule: Option<&RuleRefusal>) -> Value {
+    match (detail, rule) {
+        (Some(detail), Some(rule)) => with_fields(object, [("detail", json!(detail.code())), ("rule", to_json(rule))]),
+        (Some(detail), None) => with_fields(object, [("detail", json!(detail.code()))]),
+        (None, _) => object,
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quipu_client::linked::Backoff;
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
+use quipu_client::rules::MAX_ATTEMPTS;
 use quipu_client::{Client, ReadError};
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{AssetAction, FoundInstruction, RecordKey, instructions_in};
@@ -12,6 +13,7 @@ use quipu_ledger::codec;
 use quipu_ledger::intent::{IntentId, decode_lock, keys_to_lock, lock_key};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::{Detail, Policy};
+use quipu_ledger::result::Outcome;
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_namespace;
 use quipu_ledger::transaction::SignedTransaction;
@@ -20,8 +22,9 @@ use serde_json::{Value, json};
 use crate::error::CliError;
 use crate::output::format::with_fields;
 use crate::output::{Output, describe};
+use crate::rpc::declared_reads::DeclaredReads;
 use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::{FinalStatus, is_proven_failure, submit_until_final_with};
+use crate::rpc::submit::{FinalStatus, is_proven_failure, submit_until_final_with, unresolved_error};
 
 /// The intent that has locked a key, if any. The key is then in doubt.
 #[derive(Clone, Copy, Debug, Default)]
@@ -117,15 +120,16 @@ pub(crate) async fn await_release(
 
 /// Like [`submit_until_final_with`], and also returns the cause of a refusal. If a key is locked and `signer` has
 /// signed the transaction, waits at most `timeout` for the failure's receipt and for the lock, and continues with
-/// [`TransactionSigner::successor`].
+/// [`TransactionSigner::successor`]. It does the same if the declared reads were out of date.
 pub(crate) async fn submit_past_locks(
     client: &Client,
     transaction: &SignedTransaction,
-    signer: Option<&TransactionSigner>,
+    signer: Option<(&TransactionSigner, DeclaredReads)>,
     timeout: Duration,
     is_new: bool,
 ) -> Result<(FinalStatus, Option<Detail>), CliError> {
     let (mut successor, mut backoff) = (None, Backoff::new(timeout));
+    let mut corrections = 1..MAX_ATTEMPTS;
     loop {
         let current = successor.as_ref().unwrap_or(transaction);
         let mut status = match submit_until_final_with(client, current, timeout, is_new).await? {
@@ -138,15 +142,26 @@ pub(crate) async fn submit_past_locks(
             Err(ReadError::Client(error)) if signer.is_some() => return Err(error.into()),
             Err(_) => None,
         };
-        successor = signer
-            .filter(|_| detail == Some(Detail::Locked))
-            .and_then(|signer| signer.successor(current));
-        if successor.is_none()
-            || !is_proven_failure(client, &mut status, &mut detail, backoff.remaining()).await
-            || !await_release(client, &status, &transaction.body().operations, &mut backoff).await
-        {
+        let (body, is_locked) = (current.body(), detail == Some(Detail::Locked));
+        let operations = match signer {
+            Some(_) if is_locked => Some(body.operations.clone()),
+            Some((_, reads)) if corrections.next().is_some() => {
+                reads.correct(client, body, (&status, detail), timeout).await
+            }
+            _ => None,
+        };
+        let Some(next) = operations.and_then(|operations| signer?.0.successor(current, operations)) else {
+            return Ok((FinalStatus::Executed(status), detail));
+        };
+        let has_failed = is_proven_failure(client, &mut status, &mut detail, backoff.remaining()).await;
+        if !has_failed && !is_locked && status.outcome != Outcome::Applied {
+            // A resumed import may get the receipt and send the successor, so later records must not overtake it.
+            return Err(unresolved_error(current));
+        }
+        if !has_failed || is_locked && !await_release(client, &status, &body.operations, &mut backoff).await {
             return Ok((FinalStatus::Executed(status), detail));
         }
+        successor = Some(next);
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quipu_client::Client;
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
+use quipu_client::rules::RuleRefusal;
 use quipu_ledger::asset::instructions_in;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::Operation;
@@ -27,6 +28,23 @@ pub(crate) const LEVEL_4_HINT: &str = "the administrators raise the chain to pro
 /// known outcome is still reported.
 pub(crate) async fn read_detail(client: &Client, status: &TransactionStatus, timeout: Duration) -> Option<Detail> {
     client.detail(status, timeout).await.ok().flatten()
+}
+
+/// Reads the name and the message of the rule that refused a transaction with `detail`. `None` as for [`read_detail`].
+pub(crate) async fn read_rule(
+    client: &Client,
+    status: &TransactionStatus,
+    detail: Option<Detail>,
+    operations: &[Operation],
+    timeout: Duration,
+) -> Option<RuleRefusal> {
+    detail.filter(|detail| *detail == Detail::RuleFailed)?;
+    Box::pin(client.refusal(status, operations, timeout)).await.ok()?.1
+}
+
+/// A cause in words: the rule with its message if that is known.
+pub(crate) fn cause_text(detail: Detail, rule: Option<&RuleRefusal>) -> String {
+    rule.map_or_else(|| detail.to_string(), ToString::to_string)
 }
 
 /// Whether the ledger already holds exactly what `operations` write, so that their refusal with `already_written` or
@@ -56,10 +74,15 @@ pub(crate) async fn is_repeat(client: &Client, operations: &[Operation], timeout
 }
 
 /// Why a transaction with these operations failed, followed by the operation that failed if there is one.
-pub(crate) fn reason_text(reason: Reason, detail: Option<Detail>, operations: &[Operation]) -> String {
+pub(crate) fn reason_text(
+    reason: Reason,
+    detail: Option<Detail>,
+    rule: Option<&RuleRefusal>,
+    operations: &[Operation],
+) -> String {
     let index = describe::failed_operation(Outcome::Failed(reason));
     match detail {
-        Some(detail) => detail.to_string() + &describe::suffix(index, operations),
+        Some(detail) => cause_text(detail, rule) + &describe::suffix(index, operations),
         None => describe::reason(reason, operations),
     }
 }
@@ -68,6 +91,7 @@ pub(crate) fn reason_text(reason: Reason, detail: Option<Detail>, operations: &[
 pub(crate) fn require_applied(
     status: &TransactionStatus,
     detail: Option<Detail>,
+    rule: Option<&RuleRefusal>,
     operations: &[Operation],
 ) -> Result<(), CliError> {
     let Some(reason) = failure_reason(status) else {
@@ -76,13 +100,15 @@ pub(crate) fn require_applied(
     let text = format!(
         "transaction {} had no effect: {}",
         status.id,
-        reason_text(reason, detail, operations)
+        reason_text(reason, detail, rule, operations)
     );
     let index = describe::failed_operation(status.outcome);
     let is_guard = instructions::guard_text(index, operations).is_some();
     let index = index.and_then(|index| usize::try_from(index).ok());
     let hint = match (detail, index.and_then(|index| operations.get(index)), reason) {
+        (Some(Detail::RuleFailed), ..) => &format!("to see why, run: quipu rules explain {}", status.id),
         (Some(detail), Some(operation), _) => detail_hint(detail, operation),
+        (Some(detail), None, _) => linked_hint(detail),
         _ if is_guard => "sign it again with the issuer, decimal places and cap that `quipu asset list` shows",
         (_, _, Reason::RequirementFailed { .. }) => "read the key again, and retry if the change still applies",
         (_, _, Reason::NotPermitted { .. }) => "`quipu namespace list` shows who may write to each namespace",
@@ -90,7 +116,8 @@ pub(crate) fn require_applied(
     };
     Err(CliError::new(ExitKind::Rejected, reason.code(), text)
         .hint(hint)
-        .detail(detail))
+        .detail(detail)
+        .rule(rule))
 }
 
 /// What to do after a policy refused `operation`.
@@ -125,7 +152,7 @@ fn detail_hint(detail: Detail, operation: &Operation) -> &'static str {
     }
 }
 
-/// What to do after a refusal that comes from links, intents, shards or level 4. Empty for any other.
+/// What to do after a refusal that comes from links, intents, shards, rules or level 4. Empty for any other.
 pub(crate) const fn linked_hint(detail: Detail) -> &'static str {
     match detail {
         Detail::Locked => {
@@ -138,6 +165,11 @@ pub(crate) const fn linked_hint(detail: Detail) -> &'static str {
         Detail::WrongShard => {
             "create the transaction again, so that it goes to the shard that has the key now; `quipu shard move` \
              resumes a move that was interrupted"
+        }
+        Detail::RuleFailed => "`quipu rules show` prints the rules, and `quipu rules try` shows why one refuses",
+        Detail::UndeclaredRead => {
+            "write again; with --offline, use `quipu tx apply` with a require for each read that `quipu rules try` \
+             lists; on shards, a rule reads only keys with the {tag} of the written key"
         }
         Detail::ConditionFailed => "read the keys again, and retry if the change still applies",
         Detail::NoGrant | Detail::UnknownSigner => {

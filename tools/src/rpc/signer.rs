@@ -105,12 +105,17 @@ impl TransactionSigner {
         })
     }
 
-    /// The transaction that replaces one which has failed at a lock. `None` if another key has signed that one.
+    /// The transaction that replaces one which has failed. `None` if another key has signed that one.
     ///
-    /// Its nonce comes from the id of the failed one, and all else is the same. An import that is resumed therefore
-    /// arrives at the same successors as the interrupted one, and the ledger executes each of them at most once.
-    pub(crate) fn successor(&self, failed: &SignedTransaction) -> Option<SignedTransaction> {
+    /// Its nonce comes from the id of the failed one, and all but `operations` is the same. A resumed import
+    /// therefore arrives at the same successors as the interrupted one, and the ledger executes each at most once.
+    pub(crate) fn successor(
+        &self,
+        failed: &SignedTransaction,
+        operations: Vec<Operation>,
+    ) -> Option<SignedTransaction> {
         let mut body = failed.body().clone();
+        body.operations = operations;
         body.nonce = *failed.id().0.as_bytes().first_chunk()?;
         let is_own = body.sender == self.key.public();
         is_own.then(|| SignedTransaction::sign(body, &self.key).ok())?

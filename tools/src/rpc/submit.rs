@@ -182,7 +182,7 @@ fn refused_error(transaction: &SignedTransaction, cause: Unavailable) -> CliErro
     ))
 }
 
-fn unresolved_error(transaction: &SignedTransaction) -> CliError {
+pub(super) fn unresolved_error(transaction: &SignedTransaction) -> CliError {
     let id = transaction.id();
     let text = format!("timed out waiting for transaction {id}: it may or may not be executed");
     CliError::new(ExitKind::Unavailable, "unresolved", text).hint(format!(

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::linked::{Ledger, Ledgers, LinkedError};
+use quipu_client::rules::RulesError;
 use quipu_client::{ClientError, ReadError, SeedNode, WriteError};
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::SecretKey;
@@ -223,6 +224,21 @@ pub(crate) async fn find_ledger(ledgers: &Ledgers, name: &str) -> Result<Ledger,
     }
 }
 
+impl From<RulesError> for CliError {
+    fn from(error: RulesError) -> Self {
+        match error {
+            RulesError::Read(cause) => cause.into(),
+            RulesError::UnknownSender(_) => Self::new(ExitKind::Rejected, "unknown_member", error),
+            RulesError::OtherShard(..) => {
+                Self::new(ExitKind::Rejected, "read_on_other_shard", error).detail(Some(Detail::UndeclaredRead))
+            }
+            RulesError::UnknownTransaction(_) => Self::new(ExitKind::NotFound, "not_found", error),
+            RulesError::HistoryUnavailable(_) => Self::new(ExitKind::Unavailable, "not_known_here", error),
+            _ => Self::general("rules", error),
+        }
+    }
+}
+
 impl From<LinkedError> for CliError {
     fn from(error: LinkedError) -> Self {
         let (message, detail) = (error.to_string(), error.detail());
@@ -264,6 +280,15 @@ impl From<LinkedError> for CliError {
             ),
             LinkedError::RingsDiffer(..) => Self::refused(Detail::NotPlanned, message)
                 .hint("repeat `quipu shard add` or `quipu shard remove` with the administrators of every shard"),
+            LinkedError::Rules(_, cause) | LinkedError::Write(_, WriteError::Rules(cause)) => Self {
+                message,
+                ..cause.into()
+            },
+            LinkedError::RulesDiffer(..) => with(
+                ExitKind::Rejected,
+                "rules_differ",
+                "give all shards the same rules with `quipu rules set`, then run `quipu shard move`",
+            ),
             LinkedError::NotJoined(_) => with(
                 ExitKind::Unavailable,
                 "wrong_shard",

@@ -20,6 +20,7 @@ pub(crate) mod wait;
 
 use clap::Subcommand;
 use quipu_client::protocol::TransactionStatus;
+use quipu_client::rules::RuleRefusal;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
 
@@ -104,11 +105,16 @@ pub(crate) fn status_text(status: &TransactionStatus) -> String {
 }
 
 /// Like [`status_text`], with the cause of a policy's refusal, and followed by the operation that failed.
-fn outcome_text(status: &TransactionStatus, detail: Option<Detail>, operations: &[Operation]) -> String {
+pub(super) fn outcome_text(
+    status: &TransactionStatus,
+    detail: Option<Detail>,
+    rule: Option<&RuleRefusal>,
+    operations: &[Operation],
+) -> String {
     let Some(reason) = failure_reason(status) else {
         return status_text(status);
     };
-    let (version, reason) = (status.version, refusal::reason_text(reason, detail, operations));
+    let (version, reason) = (status.version, refusal::reason_text(reason, detail, rule, operations));
     format!(
         "{}  height {}  position {}  failed: {reason}",
         status.id, version.height, version.position

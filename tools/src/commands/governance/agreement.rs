@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quipu_genesis::text::write_lifetime;
+use quipu_ledger::codec;
+use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Policy;
+use quipu_ledger::state::value_hash;
 
 use super::reconfigure::{printable, writers_text};
 use crate::error::CliError;
@@ -37,7 +40,10 @@ pub(crate) fn access(shards: &ShardSet) -> Vec<String> {
     for name in shards.rings.keys() {
         let holders = shards.responding().filter(|shard| shard.parts.contains_key(name));
         let differences = compare(holders.clone(), |shard| {
-            namespace_setting(shard, name).into_iter().collect()
+            namespace_setting(shard, name)
+                .into_iter()
+                .chain(rule_settings(shard, name))
+                .collect()
         });
         lines.extend(differences);
         // The same writers give other rights to a member whose organisation differs.
@@ -72,19 +78,41 @@ pub(crate) fn administration(shards: &ShardSet) -> Vec<String> {
             .namespaces
             .iter()
             .filter(|it| !shards.rings.contains_key(&it.name));
-        let unsharded = unsharded.filter_map(|it| namespace_setting(shard, &it.name));
+        let unsharded = unsharded.flat_map(|it| {
+            namespace_setting(shard, &it.name)
+                .into_iter()
+                .chain(rule_settings(shard, &it.name))
+        });
         let approvals = ("approvals".to_owned(), membership.parameters.approvals.to_string());
         organisations.chain(unsharded).chain([approvals]).collect()
     })
 }
 
-fn namespace_setting(shard: &Shard, name: &quipu_ledger::operation::Namespace) -> Option<(String, String)> {
+fn namespace_setting(shard: &Shard, name: &Namespace) -> Option<(String, String)> {
     let writers = writers_text(&shard.current.membership.rights(name)?.writers);
     let policy = shard.governance.policy(name).map_or("none", Policy::name);
     Some((
         format!("namespace {name}"),
         format!("writers {writers} and policy {policy}"),
     ))
+}
+
+/// A setting for each rule of a namespace, with its place in the list.
+fn rule_settings(shard: &Shard, name: &Namespace) -> Settings {
+    let rules = shard.rules.get(name).into_iter().flat_map(|list| &list.0);
+    let settings = rules.zip(1_u32..).map(|(rule, place)| {
+        let hash = value_hash(&codec::encode(rule)).to_string();
+        (
+            format!("rule {} of {name}", rule.name),
+            format!("number {place} with hash {hash:.16}"),
+        )
+    });
+    settings.collect()
+}
+
+/// Like [`warnings`], for the rules of one namespace.
+pub(crate) fn rule_warnings(shards: &ShardSet, name: &Namespace) -> Vec<String> {
+    as_warnings(shards, compare(shards.responding(), |shard| rule_settings(shard, name)))
 }
 
 /// Differences in the engines of the nodes that respond.
@@ -181,8 +209,12 @@ pub(crate) fn missing(shards: &ShardSet) -> Vec<String> {
 
 /// What a command that has shown or changed the membership of one shard says about the others.
 pub(crate) fn warnings(shards: &ShardSet) -> Vec<String> {
-    let differences = access(shards).into_iter().chain(administration(shards));
+    as_warnings(shards, [access(shards), administration(shards)].concat())
+}
+
+fn as_warnings(shards: &ShardSet, differences: Vec<String>) -> Vec<String> {
     differences
+        .into_iter()
         .map(|line| format!("the shards differ in {line}"))
         .chain(missing(shards))
         .collect()

@@ -163,6 +163,8 @@ pub(crate) async fn plan_ring(
         .await?;
         states.push((ledger, contacts, current));
     }
+    let joining = states.iter().map(|(ledger, _, current)| (ledger, current.is_none()));
+    let mut rules = plan_rules(&Vec::from_iter(joining), namespace).await?;
     let (mut described, mut plan) = (BTreeMap::new(), ActionPlan::new());
     for (ledger, contacts, current) in &states {
         let mut actions = Vec::new();
@@ -179,6 +181,7 @@ pub(crate) async fn plan_ring(
             described.insert(network, link.clone());
             actions.push(GovernanceAction::Link(link.0, Box::new(link.1)));
         }
+        actions.extend(rules.remove(&ledger.network()));
         let (namespace, next) = (namespace.clone(), ring.clone());
         match current {
             Some(current) if current == ring => {}
@@ -195,6 +198,33 @@ pub(crate) async fn plan_ring(
     // A new shard comes first, so that no ring ever names a ledger that knows nothing of it.
     plan.sort_by_key(|(_, actions)| !matches!(actions.last(), Some(GovernanceAction::Shard(..))));
     Ok(plan)
+}
+
+/// What gives the ledgers that are joining the rules that the others have for `namespace`. Fails if those differ.
+async fn plan_rules(
+    ledgers: &[(&Ledger, bool)],
+    namespace: &Namespace,
+) -> Result<BTreeMap<NetworkId, GovernanceAction>, CliError> {
+    let (mut lacking, mut lists) = (Vec::new(), Vec::new());
+    for (ledger, is_joining) in ledgers {
+        match ledger.client.rules(namespace, None, ledger.timeout).await? {
+            list if *is_joining && list.0.is_empty() => lacking.push(ledger.network()),
+            list => lists.push((&ledger.name, list)),
+        }
+    }
+    lists.dedup_by(|(_, left), (_, right)| left == right);
+    match lists.as_slice() {
+        [(one, _), (other, _), ..] => {
+            let text = format!("the ledgers '{one}' and '{other}' have different rules for namespace '{namespace}'");
+            Err(CliError::new(ExitKind::Rejected, "rules_differ", text)
+                .hint("nothing was changed; give both the same rules with `quipu rules set`"))
+        }
+        [(_, list)] if !list.0.is_empty() => {
+            let action = GovernanceAction::SetRules(namespace.clone(), list.clone());
+            Ok(lacking.into_iter().map(|network| (network, action.clone())).collect())
+        }
+        _ => Ok(BTreeMap::new()),
+    }
 }
 
 /// Adds to `plan` what gives the existing links of its ledgers the URLs that the user has named. [`plan_ring`] leaves

@@ -35,7 +35,7 @@ pub(crate) enum NamespaceCommand {
     ///
     /// Every member can read it, and --writers says who may write to it. Needs the administrators' approval.
     ///
-    /// With --policy, the ledger also enforces rules on every write. This first upgrades the chain's protocol level if
+    /// With --policy, the ledger enforces that policy on every write. This first upgrades the chain's protocol level if
     /// it is too low, which cannot be rolled back, and needs a member's key to send the requests. An interrupted
     /// command can be repeated.
     Add(Add),
@@ -50,7 +50,7 @@ pub(crate) enum NamespaceCommand {
     SetWriters(NamespaceDefinition),
     /// Remove a namespace, so that transactions can no longer use it.
     ///
-    /// Its data is not deleted and stays readable, and its policy stays. Needs the administrators' approval.
+    /// Its data is not deleted and stays readable, and its policy and rules stay. Needs the administrators' approval.
     Remove(NamespaceChange),
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct Show {
 
 #[derive(Args, Debug)]
 pub(crate) struct Add {
-    /// The rules of the namespace, which can never change. write-once: no key is overwritten or deleted. owned: only a
+    /// The policy of the namespace, which can never change. write-once: no key is overwritten or deleted. owned: only a
     /// key's owner changes it. assets: accounts and payments, for `quipu asset`. The name has at most 56 bytes.
     #[arg(long, value_parser = policy_parser())]
     policy: Option<Policy>,
@@ -195,6 +195,11 @@ impl Add {
                     "an earlier namespace '{name}' left keys in the state; the new namespace starts with them"
                 ));
             }
+            if !context.client.rules(name, None, timeout).await?.0.is_empty() {
+                warnings.push(format!(
+                    "the rules of an earlier namespace '{name}' still apply; see `quipu rules show`"
+                ));
+            }
             if context.is_shard() {
                 warnings.push(format!(
                     "each shard has its own keys in '{name}', unless you shard it with `quipu shard init`"
@@ -244,7 +249,7 @@ fn find<'m>(membership: &'m mut Membership, name: &Name) -> Result<&'m mut Names
     found.ok_or_else(|| missing_error(name))
 }
 
-fn missing_error(name: &Name) -> CliError {
+pub(crate) fn missing_error(name: &Name) -> CliError {
     CliError::usage(format!("there is no namespace '{name}' in this network")).hint("`quipu namespace list` lists them")
 }
 

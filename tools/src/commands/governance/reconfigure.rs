@@ -165,6 +165,11 @@ impl ChangeArgs {
         if let Some(goal) = goal {
             let governance = read_governance(&session.client, &before, timeout).await?;
             bundle = goal.requests(&governance, network, expires_at);
+            if let Goal::Rules(namespace, list) = goal
+                && session.client.rules(namespace, None, timeout).await? == *list
+            {
+                bundle = RequestBundle::default();
+            }
             goal::check(&session.client, &bundle, &governance, &before.membership, timeout).await?;
             if let Goal::Controls(namespace) = goal
                 && !has_controls(&session.client, &governance, namespace, timeout).await?

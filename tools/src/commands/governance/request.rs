@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quipu_client::change_request::{RequestBundle, RequestFile};
+use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::recovery::SignedRecovery;
 use serde_json::json;
 
@@ -183,10 +184,19 @@ impl Send {
                 && let Ok(Some(mut shards)) = ShardSet::read(&session, &[], read_timeout).await
             {
                 shards.given.current.membership.clone_from(&change.request.membership);
-                let differences = agreement::warnings(&shards).into_iter();
-                warnings.extend(differences.map(|text| format!("a request changes only one shard; {text}")));
+                warnings = agreement::warnings(&shards);
             }
             let height = reconfigure::submit(&session, &before, &bundle, output, timeout).await?;
+            if let Some(GovernanceAction::SetRules(name, _)) = bundle.policy.as_ref().map(|it| &it.request.action)
+                && let Ok(Some(shards)) = ShardSet::read(&session, &[], read_timeout).await
+            {
+                warnings.extend(agreement::rule_warnings(&shards, name));
+            }
+            let warnings = Vec::from_iter(
+                warnings
+                    .iter()
+                    .map(|text| format!("a request changes only one shard; {text}")),
+            );
             let summary = RequestSummary::of(&bundle, &before.membership);
             Ok(Report::completed(&bundle, summary, height).with_warnings(warnings))
         })?;

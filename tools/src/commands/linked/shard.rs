@@ -38,7 +38,7 @@ pub(crate) enum ShardCommand {
     ///
     /// Links the ledgers with each other, and gives each its share of the 4,096 buckets. Includes the upgrade to
     /// protocol level 3. The namespace must exist on every ledger, without keys and without owners. `quipu network up
-    /// --shards` does all this for a development network.
+    /// --shards` does all this for a development network. If the namespace has rules on one ledger, all get them.
     Init(Init),
     /// List the shards, with the buckets and the keys that each has.
     ///
@@ -48,7 +48,7 @@ pub(crate) enum ShardCommand {
     ///
     /// Keys move only to the new shard, and writes go on: those to the few buckets that are moving wait. If it is
     /// interrupted, repeat the command. On a sharded development network, it also creates and starts the new ledger.
-    /// The new shard inherits the members, namespaces, parameters and protocol level of the others.
+    /// The new shard inherits the members, namespaces, rules, parameters and protocol level of the others.
     Add(Add),
     /// Move a shard's buckets to the other shards.
     ///

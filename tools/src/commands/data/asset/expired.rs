@@ -134,5 +134,5 @@ fn result_of(executed: &Executed) -> Result<bool, CliError> {
     if executed.detail == Some(Detail::UnknownHold) {
         return Ok(false);
     }
-    refusal::require_applied(&executed.status, executed.detail, &executed.claimed.operations).map(|()| true)
+    refusal::require_applied(&executed.status, executed.detail, None, &executed.claimed.operations).map(|()| true)
 }

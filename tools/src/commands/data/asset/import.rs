@@ -28,6 +28,7 @@ use crate::commands::data::tx::wait::WaitArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
+use crate::output::json::with_detail;
 use crate::output::progress::Progress;
 use crate::records::{RecordFileArgs, RecordInput};
 use crate::session::{READ_TIMEOUT, Session};
@@ -115,7 +116,8 @@ impl Import {
 fn summary_json(summary: &ImportSummary) -> Value {
     let refusals = summary.refused.iter().map(|(line, (id, refusal))| {
         let detail = refusal.detail.map(Detail::code);
-        json!({"line": line.to_string(), "id": id.as_str(), "detail": detail, "message": refusal.message})
+        let json = json!({"line": line.to_string(), "id": id.as_str(), "detail": detail, "message": refusal.message});
+        with_detail(json, refusal.detail, refusal.rule.as_deref())
     });
     json!({
         "applied": summary.paid.to_string(),

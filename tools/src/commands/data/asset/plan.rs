@@ -288,8 +288,9 @@ impl<'s> Plan<'s> {
             // A claim or a guard failed, which the user did not write.
             return executed.report(output);
         };
+        let rule = executed.rule.as_ref();
         let mut failure = match (&step.instruction, detail, status.outcome) {
-            (Some(refused), Some(detail), _) => {
+            (Some(refused), Some(detail), _) if !matches!(detail, Detail::RuleFailed | Detail::UndeclaredRead) => {
                 let refusal = Refusal {
                     refused,
                     detail,
@@ -300,11 +301,11 @@ impl<'s> Plan<'s> {
                 refusal.explain(&mut self.context).await
             }
             (.., outcome) => {
-                let Err(failure) = refusal::require_applied(status, detail, sent) else {
+                let Err(failure) = refusal::require_applied(status, detail, rule, sent) else {
                     return Ok(());
                 };
                 let cause = match (detail, outcome) {
-                    (Some(detail), _) => detail.to_string(),
+                    (Some(detail), _) => refusal::cause_text(detail, rule),
                     (None, _) if step.instruction.is_some() => "the ledger refused it".to_owned(),
                     (None, Outcome::Failed(Reason::NotPermitted { .. })) => "the sender may not do this".to_owned(),
                     (None, _) => "the required condition did not hold".to_owned(),
@@ -321,7 +322,7 @@ impl<'s> Plan<'s> {
             ("failed_operation", json!(number.to_string())),
             ("failed_line", json!(line)),
         ];
-        let json = with_fields(with_detail(self.json(status, sent), detail), fields);
+        let json = with_fields(with_detail(self.json(status, sent), detail, rule), fields);
         let (id, version) = (status.id, status.version);
         let text = format!(
             "{id}  height {}  position {}  refused",

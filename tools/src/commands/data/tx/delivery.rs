@@ -7,6 +7,7 @@ use std::time::Duration;
 use quipu_client::Client;
 use quipu_client::linked::{Backoff, Ledger, LinkedError, Shards};
 use quipu_client::protocol::{Consistency, TransactionStatus};
+use quipu_client::rules::{MAX_ATTEMPTS, RuleRefusal};
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
@@ -21,6 +22,7 @@ use super::wait::keep_highest;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
+use crate::rpc::declared_reads::{DeclaredReads, split_record};
 use crate::rpc::locks::{LockHolder, submit_past_locks};
 use crate::rpc::refusal;
 use crate::rpc::signer::TransactionSigner;
@@ -31,6 +33,7 @@ use crate::session::Session;
 pub(super) struct Finished {
     pub(super) status: FinalStatus,
     pub(super) detail: Option<Detail>,
+    pub(super) rule: Option<RuleRefusal>,
     /// Whether it was refused only because the ledger already holds what it writes or, on a shard, was applied by an
     /// earlier run.
     pub(super) is_repeat: bool,
@@ -68,15 +71,18 @@ struct Target {
 }
 
 /// Sends a transaction until its status is final, and finds out why a policy refused it. With a `signer`, it waits for
-/// a locked key.
+/// a locked key, and corrects the [`DeclaredReads`].
 pub(super) async fn finish(
     client: &Client,
     transaction: &SignedTransaction,
     signer: Option<&TransactionSigner>,
+    is_resumable: bool,
     timeout: Duration,
     is_new: bool,
 ) -> Result<Finished, CliError> {
     let operations = &transaction.body().operations;
+    let given = split_record(operations).0.len();
+    let signer = signer.map(|signer| (signer, DeclaredReads { given, is_resumable }));
     let (status, detail) = submit_past_locks(client, transaction, signer, timeout, is_new).await?;
     let is_repeat = matches!(detail, Some(Detail::AlreadyWritten | Detail::IdUsed))
         && refusal::is_repeat(client, operations, timeout).await?;
@@ -86,7 +92,12 @@ pub(super) async fn finish(
         }
         _ => LockHolder::default(),
     };
+    let rule = match &status {
+        FinalStatus::Executed(status) => refusal::read_rule(client, status, detail, operations, timeout).await,
+        _ => None,
+    };
     Ok(Finished {
+        rule,
         status,
         detail,
         is_repeat,
@@ -171,6 +182,8 @@ impl ShardRouter {
             Some(Saved::Attempted(attempt)) => Some(attempt),
             _ => None,
         };
+        let (operations, reads) = split_record(operations);
+        let (mut reads, mut corrections) = (Some(reads.to_vec()), 1..MAX_ATTEMPTS);
         loop {
             let Ok([(routed, stored)]) = <[_; 1]>::try_from(self.shards.split(operations)?) else {
                 return Err(CliError::general("internal", "the keys of a record span shards"));
@@ -178,14 +191,23 @@ impl ShardRouter {
             let (network, is_new) = (saved.map_or(routed, |attempt| attempt.network), saved.is_none());
             let target = self.target(network).await?;
             let (ledger, signer) = (&target.ledger, &target.signer);
+            let reads = match reads.take() {
+                Some(reads) => reads,
+                // If this fails, the ledger refuses the record for its undeclared read.
+                None => ledger
+                    .client
+                    .declare_reads(ledger.key.public(), &stored, timeout)
+                    .await
+                    .unwrap_or_default(),
+            };
             let transaction = match saved.take() {
                 Some(attempt) => attempt.sign(stored, &ledger.key)?,
-                None => signer.sign(stored, Vec::new())?,
+                None => signer.sign([stored, reads].concat(), Vec::new())?,
             };
             if let Some(journal) = self.journal.as_ref().filter(|_| is_new) {
                 journal.add_attempt(record, &transaction).await?;
             }
-            let mut finished = match finish(&ledger.client, &transaction, Some(signer), timeout, is_new).await {
+            let mut finished = match finish(&ledger.client, &transaction, Some(signer), true, timeout, is_new).await {
                 Ok(finished) => finished,
                 Err(failure) => {
                     return Err(self
@@ -211,7 +233,11 @@ impl ShardRouter {
                 self.shards.get(key, None, Consistency::Linearizable).await?;
                 continue;
             }
-            if finished.detail == Some(Detail::WrongShard) && self.journal.is_some() {
+            let lacks_reads = finished.detail == Some(Detail::UndeclaredRead) && corrections.next().is_some();
+            if lacks_reads && is_proven_failure(&ledger.client, status, &mut finished.detail, timeout).await {
+                continue;
+            }
+            if (lacks_reads || finished.detail == Some(Detail::WrongShard)) && self.journal.is_some() {
                 // A resumed import may get the receipt and send the record again, so its outcome is not final.
                 return Err(LinkedError::NotCertified(ledger.name.clone()).into());
             }

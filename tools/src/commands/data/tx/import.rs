@@ -5,6 +5,8 @@
 //! is a [`Journal`] instead.
 
 mod claiming;
+mod declaring;
+mod dry_run;
 pub(crate) mod entries;
 pub(crate) mod survey;
 
@@ -23,6 +25,7 @@ use quipu_ledger::policy::{Detail, Owner, Policy};
 use quipu_ledger::transaction::SignedTransaction;
 
 use self::claiming::Claiming;
+use self::declaring::Declaring;
 use self::entries::ImportEntries;
 use self::survey::ImportReport;
 use super::delivery::ShardRouter;
@@ -38,6 +41,7 @@ use crate::output::format::{read_duration, read_namespace};
 use crate::output::progress::Progress;
 use crate::records::{RecordFileArgs, RecordInput};
 use crate::rpc::claims::ClaimArgs;
+use crate::rpc::declared_reads::split_record;
 use crate::rpc::refusal::ASSETS_HINT;
 use crate::rpc::shards::{find_shards, run_with_ledgers};
 use crate::rpc::signer::TransactionSigner;
@@ -57,7 +61,8 @@ pub(crate) struct Import {
     /// The field to use as the value (default: the whole record).
     #[arg(long = "value", value_name = "FIELD")]
     value: Option<String>,
-    /// Check the file and show how it would be read, but send nothing. Needs no network and no member's key.
+    /// Check the file and show how it would be read, but send nothing. Needs no network and no member's key. With both,
+    /// it also lists the records that the namespace's rules would refuse, and then exits with code 6.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -95,8 +100,7 @@ impl Import {
 
     fn import(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if self.dry_run {
-            let report = self.check_input(&RecordInput::open(&self.file)?, output)?;
-            return output.data(&report.json(), report.text());
+            return self.run_dry(global, output);
         }
         let session = Session::open(
             global,
@@ -110,7 +114,8 @@ impl Import {
         let report = self.check_input(&input, output)?;
         let timeout = global.timeout.unwrap_or(BULK_TIMEOUT);
         let (summary, result, certification) = run_with_ledgers(&session, global, timeout, async |ledgers| {
-            let (policy, shards) = tokio::join!(
+            let (rules, policy, shards) = tokio::join!(
+                session.client.rules(&self.namespace, None, timeout),
                 session.client.policy(&self.namespace, timeout),
                 find_shards(ledgers, &self.namespace, Consistency::Linearizable, timeout)
             );
@@ -118,6 +123,8 @@ impl Import {
                 Ok(shards) => (policy.map_err(CliError::from), shards),
                 Err(failure) => (policy.map_err(CliError::from).and(Err(failure)), None),
             };
+            let policy = policy.and_then(|policy| rules.clone().map(|_| policy).map_err(CliError::from));
+            let rules_read = rules.is_ok_and(|list| list.compile().is_ok_and(|rules| rules.reads_other_keys()));
             if shards.is_some() {
                 report.check_sharded_sizes(&input)?;
             }
@@ -126,6 +133,7 @@ impl Import {
                 Err(_) => None,
             };
             let router = shards
+                .clone()
                 .map(|shards| self.router(shards, global, output, &input, &report))
                 .transpose()?;
             let is_sharded = router.is_some() || policy.is_err() && self.save.as_deref().is_some_and(Journal::is_at);
@@ -138,11 +146,11 @@ impl Import {
             let source: Source = match (policy, owner) {
                 // This ends like any other import that cannot reach the network: with totals, and ready to be resumed.
                 (Err(error), _) => Box::new(std::iter::once(Err(error))),
-                (Ok(_), None) => source,
-                (Ok(_), Some(owner)) => {
-                    let (client, namespace) = (session.client.clone(), self.namespace.clone());
-                    Box::new(Claiming::new(source, client, timeout, namespace, owner))
+                (Ok(_), owner) if rules_read => {
+                    let source = self.with_claims(source, &session, owner, timeout);
+                    Declaring::new(source, ledgers.first().clone(), shards).into_source()
                 }
+                (Ok(_), owner) => self.with_claims(source, &session, owner, timeout),
             };
             let before = if saved_count > 0 {
                 Some(current_executed_height(&session, global.timeout).await?)
@@ -179,6 +187,13 @@ impl Import {
         })?;
         certification.check()?;
         summary.check()
+    }
+
+    /// Adds claims for `owner` to the records, if the namespace has owners.
+    fn with_claims(&self, source: Source, session: &Session, owner: Option<Owner>, timeout: Duration) -> Source {
+        let Some(owner) = owner else { return source };
+        let (client, namespace) = (session.client.clone(), self.namespace.clone());
+        Box::new(Claiming::new(source, client, timeout, namespace, owner))
     }
 
     /// The router for a sharded namespace, with the `--save` file as its journal.
@@ -304,7 +319,7 @@ impl Import {
             };
             let transaction: SignedTransaction = reader.next().unwrap_or_else(missing)?;
             // A claim may precede the put.
-            if !transaction.body().operations.ends_with(&operations) {
+            if !split_record(&transaction.body().operations).0.ends_with(&operations) {
                 let text = format!(
                     "{}: line {line} differs from the transaction that was saved for it",
                     file.display()

@@ -15,15 +15,18 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::atomic_file::sync_dir_if_possible;
+use quipu_ledger::codec;
+use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
 use crate::error::CliError;
+use crate::rpc::declared_reads::split_record;
 
 /// First word of the header line.
 pub(super) const MAGIC: &str = "quipu-import-journal";
-/// Maximum line length in bytes.
-const MAX_LINE: u64 = 256;
+/// Maximum line length in bytes, with declared reads in hex.
+const MAX_LINE: u64 = 256 + 2 * MAX_TRANSACTION_BYTES as u64;
 
 /// What a journal belongs to.
 pub(super) struct Subject {
@@ -35,12 +38,14 @@ pub(super) struct Subject {
 }
 
 /// What it takes to sign a record's transaction again, byte for byte.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Attempt {
     pub(super) network: NetworkId,
     nonce: [u8; 16],
     expires_at: TimeMs,
     id: Hash,
+    /// The requires that follow the record's put.
+    reads: Vec<Operation>,
 }
 
 /// How far earlier runs have come with a record.
@@ -72,7 +77,7 @@ impl Attempt {
             sender: key.public(),
             nonce: self.nonce,
             expires_at: self.expires_at,
-            operations,
+            operations: [operations, self.reads.clone()].concat(),
             memo: Vec::new(),
         };
         let signed = Some(SignedTransaction::sign(body, key)?).filter(|signed| signed.id().0 == self.id);
@@ -145,7 +150,11 @@ impl Journal {
     pub(super) async fn add_attempt(&self, record: u64, transaction: &SignedTransaction) -> Result<(), CliError> {
         let (body, id) = (transaction.body(), transaction.id().0);
         let (nonce, expires_at) = (hex::encode(body.nonce), body.expires_at.get());
-        let line = self.append(&format!("{record} {} {nonce} {expires_at} {id}\n", body.network))?;
+        let reads = match split_record(&body.operations).1 {
+            [] => String::new(),
+            reads => format!(" {}", hex::encode(codec::encode(&reads))),
+        };
+        let line = self.append(&format!("{record} {} {nonce} {expires_at} {id}{reads}\n", body.network))?;
         // Let the other records that are ready join this sync.
         tokio::task::yield_now().await;
         let mut synced = self.synced.lock().await;
@@ -235,15 +244,26 @@ fn parse_entry(words: &[&str]) -> Option<(u64, Saved)> {
     let (record, rest) = words.split_first()?;
     let saved = match rest {
         ["applied"] => Saved::Applied,
-        [network, nonce, expires_at, id] => Saved::Attempted(Box::new(Attempt {
+        [network, nonce, expires_at, id, reads @ ..] => Saved::Attempted(Box::new(Attempt {
             network: NetworkId(network.parse().ok()?),
             nonce: FromHex::from_hex(nonce).ok()?,
             expires_at: TimeMs(expires_at.parse().ok()?),
             id: id.parse().ok()?,
+            reads: parse_reads(reads)?,
         })),
         _ => return None,
     };
     Some((record.parse().ok()?, saved))
+}
+
+/// Accepts only requires, because a resumed import signs them.
+fn parse_reads(words: &[&str]) -> Option<Vec<Operation>> {
+    let reads: Vec<Operation> = match words {
+        [] => Vec::new(),
+        [digits] => codec::decode(&hex::decode(digits).ok()?, MAX_TRANSACTION_BYTES).ok()?,
+        _ => return None,
+    };
+    (!reads.iter().any(Operation::writes)).then_some(reads)
 }
 
 #[cfg(test)]
@@ -278,6 +298,13 @@ mod tests {
             assert_eq!(saved.len(), ends.len().clamp(1, 3) - 1);
             assert_eq!(saved.get(&0) == Some(&Saved::Applied), cut == bytes.len());
         }
+    }
+
+    #[test]
+    fn a_write_among_the_declared_reads_is_refused() {
+        let (namespace, key) = (quipu_ledger::system::system_namespace(), vec![1]);
+        let digits = hex::encode(codec::encode(&vec![Operation::Delete { namespace, key }]));
+        assert_eq!(parse_reads(&[&digits]), None);
     }
 
     proptest! {

@@ -15,10 +15,12 @@ use std::time::{Duration, Instant};
 
 use quipu_client::Client;
 use quipu_client::protocol::{Rejection, TransactionStatus};
+use quipu_client::rules::RuleRefusal;
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Outcome;
+use quipu_ledger::shard::stored_key;
 use quipu_ledger::transaction::SignedTransaction;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -32,6 +34,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::describe;
 use crate::output::format::with_fields;
 use crate::output::progress::Progress;
+use crate::rpc::declared_reads::split_record;
 use crate::rpc::refusal;
 use crate::rpc::signer::TransactionSigner;
 use crate::rpc::submit::FinalStatus;
@@ -78,11 +81,13 @@ pub(super) struct BulkSummary {
     pub(super) details: BTreeMap<&'static str, u64>,
     /// The cause of the first refusal by a policy.
     pub(super) first_detail: Option<Detail>,
+    first_rule: Option<RuleRefusal>,
     /// The executed transaction with the highest position in the chain.
     pub(super) highest: Option<TransactionStatus>,
     pub(super) last: Option<TransactionStatus>,
     /// The cause if a policy refused `last`.
     pub(super) last_detail: Option<Detail>,
+    pub(super) last_rule: Option<RuleRefusal>,
     /// Whether `last` was refused only because the ledger already holds what it writes.
     pub(super) last_is_repeat: bool,
 }
@@ -93,7 +98,7 @@ pub(super) struct BulkSubmitter {
     /// The timeout of each transaction.
     pub(super) timeout: Duration,
     pub(super) signer: Arc<TransactionSigner>,
-    /// Whether a transaction that fails at a lock is replaced by a new one.
+    /// Whether the transactions are those of an import. One that fails at a lock or a declared read is then replaced.
     pub(super) waits_for_locks: bool,
     /// For a sharded namespace. It signs each transaction when it is sent, and has its own save file.
     pub(super) router: Option<Arc<ShardRouter>>,
@@ -108,7 +113,7 @@ type LabelledTransaction = (BulkItem, bool);
 type Key = (Namespace, Vec<u8>);
 
 impl BulkPayload {
-    fn operations(&self) -> &[Operation] {
+    pub(super) fn operations(&self) -> &[Operation] {
         match self {
             Self::Unsigned(operations) => operations,
             Self::Signed(transaction) => &transaction.body().operations,
@@ -210,11 +215,16 @@ impl BulkRun<'_> {
             writer.append(&newly_signed)?;
         }
         for (item, is_new) in signed {
-            let operations = item.content.operations().iter();
-            let keys = operations
-                .map(|operation| (operation.namespace().clone(), operation.key().to_vec()))
-                .collect();
-            self.order.push(keys, (item, is_new));
+            let (own, reads) = match item.content.operations() {
+                operations if self.submitter.waits_for_locks => split_record(operations),
+                operations => (operations, [].as_slice()),
+            };
+            let keys = |operations: &[Operation], needs_bucket| {
+                let stored = if needs_bucket { stored_key } else { <[u8]>::to_vec };
+                Vec::from_iter(operations.iter().map(|it| (it.namespace().clone(), stored(it.key()))))
+            };
+            let (own, reads) = (keys(own, self.submitter.router.is_some()), keys(reads, false));
+            self.order.push(own, reads, (item, is_new));
         }
         source_error.map_or(Ok(()), Err)
     }
@@ -228,7 +238,7 @@ impl BulkRun<'_> {
             self.summary.submitted = self.summary.submitted.saturating_add(1);
             let (client, timeout) = (self.submitter.client.clone(), self.submitter.timeout);
             let signer = Some(Arc::clone(&self.submitter.signer)).filter(|_| self.submitter.waits_for_locks);
-            let router = self.submitter.router.clone();
+            let (router, is_resumable) = (self.submitter.router.clone(), self.submitter.save.is_some());
             // Tickets count the source's items from 0, so they number the records.
             if router.as_ref().is_some_and(|router| router.was_applied(ticket)) {
                 self.summary.already_executed = self.summary.already_executed.saturating_add(1);
@@ -239,7 +249,7 @@ impl BulkRun<'_> {
             self.in_flight.spawn(async move {
                 let final_status = match (&item.content, router) {
                     (BulkPayload::Signed(signed), _) => {
-                        finish(&client, signed, signer.as_deref(), timeout, is_new).await
+                        finish(&client, signed, signer.as_deref(), is_resumable, timeout, is_new).await
                     }
                     (BulkPayload::Unsigned(operations), Some(router)) => {
                         Box::pin(router.finish(ticket, operations, timeout)).await
@@ -291,10 +301,11 @@ impl BulkRun<'_> {
     }
 
     fn record_outcome(&mut self, label: &str, operations: &[Operation], finished: &Finished) {
-        let summary = &mut self.summary;
+        let (summary, rule) = (&mut self.summary, finished.rule.as_ref());
         let (counter, reason) = match &finished.status {
             FinalStatus::Executed(status) => {
                 (summary.last, summary.last_detail) = (Some(*status), finished.detail);
+                summary.last_rule = rule.cloned();
                 keep_highest(&mut summary.highest, *status);
                 summary.last_is_repeat = finished.is_repeat;
                 match status.outcome {
@@ -304,7 +315,7 @@ impl BulkRun<'_> {
                     {
                         (
                             &mut summary.failed,
-                            Some(refusal::reason_text(reason, finished.detail, operations)),
+                            Some(refusal::reason_text(reason, finished.detail, rule, operations)),
                         )
                     }
                     _ if self
@@ -317,7 +328,7 @@ impl BulkRun<'_> {
                     Outcome::Applied => (&mut summary.applied, None),
                     Outcome::Failed(reason) => (
                         &mut summary.failed,
-                        Some(refusal::reason_text(reason, finished.detail, operations)),
+                        Some(refusal::reason_text(reason, finished.detail, rule, operations)),
                     ),
                 }
             }
@@ -338,7 +349,9 @@ impl BulkRun<'_> {
         };
         *counter = counter.saturating_add(1);
         if let Some(detail) = finished.detail.filter(|_| reason.is_some()) {
-            summary.first_detail.get_or_insert(detail);
+            if summary.first_detail.is_none() {
+                (summary.first_detail, summary.first_rule) = (Some(detail), rule.cloned());
+            }
             let count = summary.details.entry(detail.code()).or_default();
             *count = count.saturating_add(1);
         }
@@ -393,6 +406,9 @@ impl BulkSummary {
         );
         let hint = self.first_detail.map_or("", refusal::linked_hint);
         let failure = CliError::new(ExitKind::Rejected, "transactions_failed", text);
-        Err(failure.hint(hint).detail(self.first_detail))
+        Err(failure
+            .hint(hint)
+            .detail(self.first_detail)
+            .rule(self.first_rule.as_ref()))
     }
 }

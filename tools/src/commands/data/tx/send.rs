@@ -1,6 +1,6 @@
 //! Signs one transaction, and either sends it and reports its outcome or, offline, only saves it.
 
-mod routing;
+pub(crate) mod routing;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use quipu_client::linked::Backoff;
 use quipu_client::protocol::{Rejection, TransactionStatus};
+use quipu_client::rules::{MAX_ATTEMPTS, RuleRefusal, RulesError};
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
@@ -30,7 +31,7 @@ use crate::rpc::locks::{self, LockHolder};
 use crate::rpc::shards::with_shard;
 use crate::rpc::signer::TransactionSigner;
 use crate::rpc::submit::{FinalStatus, is_proven_failure, submit_until_final_with};
-use crate::rpc::{chain_time, refusal};
+use crate::rpc::{chain_time, declared_reads, refusal};
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
 /// Options shared by the commands that send one transaction.
@@ -48,7 +49,8 @@ pub(crate) struct SendArgs {
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Only sign and save the transaction, without contacting any node. Needs just the genesis file (--network) and
-    /// the key. Send the saved file with `tx submit`. It does not work for a sharded namespace.
+    /// the key. Send the saved file with `tx submit`. It does not work for a sharded namespace, and does not declare
+    /// the keys that rules read.
     #[arg(long, requires = "save", conflicts_with = "level")]
     offline: bool,
     #[command(flatten)]
@@ -62,6 +64,8 @@ pub(crate) struct Executed {
     pub(crate) status: TransactionStatus,
     /// The cause, if a policy refused it.
     pub(crate) detail: Option<Detail>,
+    pub(crate) rule: Option<RuleRefusal>,
+    /// The operations, without the declared reads that followed them.
     pub(crate) claimed: Claimed,
     pub(crate) certification: CertificationStatus,
     /// The intent at whose lock it has failed.
@@ -74,6 +78,8 @@ pub(crate) struct Executed {
 struct Draft {
     signer: TransactionSigner,
     claimed: Claimed,
+    /// The requires for the keys that rules read. An error counts only if the draft is sent to this ledger.
+    reads: Result<Vec<Operation>, RulesError>,
     /// When the lookups began. The timeout counts from then.
     started: Instant,
 }
@@ -137,8 +143,8 @@ impl SendArgs {
         self.execute_draft(session, global, output, draft, claims).await
     }
 
-    /// Sends the transaction. Signs a new one if it fails at a lock, and once if its claims were wrong, but only after
-    /// a receipt has proven the failure.
+    /// Sends the transaction. Signs a new one if it fails at a lock or at a declared read, and once if its claims were
+    /// wrong, but only after a receipt has proven the failure.
     async fn execute_draft(
         &self,
         session: &Session,
@@ -150,12 +156,18 @@ impl SendArgs {
         let (client, read_timeout) = (&session.client, global.timeout.unwrap_or(READ_TIMEOUT));
         let mut backoff = Backoff::new(global.timeout.unwrap_or(SUBMIT_TIMEOUT));
         let (mut may_claim_again, mut has_waited) = (claims.is_some(), false);
+        let mut corrections = 1..MAX_ATTEMPTS;
         let mut executed = loop {
-            let (status, claimed) = self.send(session, global, draft).await?;
+            let sent = [draft.claimed.operations.clone(), draft.reads.clone()?].concat();
+            let status = self.send(session, global, &draft, &sent).await?;
+            let detail = refusal::read_detail(client, &status, read_timeout).await;
+            let declares_again = declared_reads::are_stale(client, &status, detail, draft.claimed.operations.len())
+                && corrections.next().is_some();
             let mut executed = Executed {
                 status,
-                detail: refusal::read_detail(client, &status, read_timeout).await,
-                claimed,
+                detail,
+                rule: refusal::read_rule(client, &status, detail, &sent, read_timeout).await,
+                claimed: draft.claimed,
                 certification: CertificationStatus::NotRequested,
                 holder: LockHolder::default(),
                 shard: None,
@@ -165,13 +177,11 @@ impl SendArgs {
                     output.note("waiting for an intent that has locked a key");
                 }
                 let has_failed = executed.is_proven_failure(session, backoff.remaining()).await;
-                let sent = &executed.claimed.operations;
-                if !has_failed || !locks::await_release(client, &status, sent, &mut backoff).await {
-                    executed.holder = LockHolder::of_failure(client, &status, sent, read_timeout).await;
+                if !has_failed || !locks::await_release(client, &status, &sent, &mut backoff).await {
+                    executed.holder = LockHolder::of_failure(client, &status, &sent, read_timeout).await;
                     break executed;
                 }
-            } else if !(executed.has_wrong_claims()
-                && std::mem::take(&mut may_claim_again)
+            } else if !((declares_again || executed.has_wrong_claims() && std::mem::take(&mut may_claim_again))
                 && executed.is_proven_failure(session, read_timeout).await)
             {
                 break executed;
@@ -191,7 +201,7 @@ impl SendArgs {
             .await;
         if executed.status != reported {
             output.note("warning: a node's answer differed from the verified receipt, which is reported here");
-            executed.detail = None;
+            (executed.detail, executed.rule) = (None, None);
         }
         Ok(executed)
     }
@@ -258,7 +268,7 @@ impl SendArgs {
         Ok(())
     }
 
-    /// Looks up the chain's time, the network's maximum lifetime, and the keys to claim.
+    /// Looks up the chain's time, the network's maximum lifetime, the keys to claim, and the keys that rules read.
     async fn draft(
         &self,
         session: &Session,
@@ -280,10 +290,21 @@ impl SendArgs {
                 added => added,
             }
         };
-        let ((), claimed) = tokio::join!(signer.follow_within(session, output, lookup_timeout), add_claims);
+        // The client gives the lookup of the rules a quarter of this, and remembers them.
+        let (client, sender, timeout) = (&session.client, session.key.public(), lookup_timeout.saturating_mul(4));
+        let ((), claimed, mut reads) = tokio::join!(
+            signer.follow_within(session, output, lookup_timeout),
+            add_claims,
+            client.declare_reads(sender, operations, timeout)
+        );
+        let claimed = claimed?;
+        if claimed.added > 0 {
+            reads = client.declare_reads(sender, &claimed.operations, timeout).await;
+        }
         Ok(Draft {
             signer,
-            claimed: claimed?,
+            claimed,
+            reads,
             started,
         })
     }
@@ -295,26 +316,22 @@ impl SendArgs {
         &self,
         session: &Session,
         global: &GlobalArgs,
-        draft: Draft,
-    ) -> Result<(TransactionStatus, Claimed), CliError> {
-        let Draft {
-            signer,
-            claimed,
-            started,
-        } = draft;
+        draft: &Draft,
+        operations: &[Operation],
+    ) -> Result<TransactionStatus, CliError> {
         let remaining = global
             .timeout
             .unwrap_or(SUBMIT_TIMEOUT)
-            .saturating_sub(started.elapsed());
-        let transaction = self.sign(session, &signer, &claimed.operations)?;
+            .saturating_sub(draft.started.elapsed());
+        let transaction = self.sign(session, &draft.signer, operations)?;
         let final_status = submit_until_final_with(&session.client, &transaction, remaining, true).await?;
         if let FinalStatus::Rejected(Rejection::Expired { .. }) = final_status {
             session.client.on_expiry_rejected(lookup_timeout(remaining)).await;
         }
         match final_status {
-            FinalStatus::Executed(status) => Ok((status, claimed)),
+            FinalStatus::Executed(status) => Ok(status),
             FinalStatus::Rejected(rejection) => Err(CliError {
-                message: describe::rejection(&rejection, &claimed.operations),
+                message: describe::rejection(&rejection, operations),
                 ..rejection.into()
             }),
             FinalStatus::Expired => Err(CliError::new(
@@ -330,19 +347,23 @@ impl Executed {
     /// Prints the outcome. Fails like [`CertificationStatus::check`], or with exit code 6 if the transaction failed.
     pub(crate) fn report(&self, output: Output) -> Result<(), CliError> {
         let (status, Claimed { operations, added }) = (&self.status, &self.claimed);
-        let mut json = with_shard(with_detail(status_json(status), self.detail), self.shard.as_deref());
+        let rule = self.rule.as_ref();
+        let mut json = with_shard(
+            with_detail(status_json(status), self.detail, rule),
+            self.shard.as_deref(),
+        );
         if *added > 0 {
             json = with_fields(json, [("added_operations", json!(added.to_string()))]);
         }
         let shard = self.shard.as_ref().map(|name| format!("  on {name}"));
-        let text = outcome_text(status, self.detail, operations) + &shard.unwrap_or_default();
+        let text = outcome_text(status, self.detail, rule, operations) + &shard.unwrap_or_default();
         output.done(
             &self.certification.add_to(json),
             self.certification.text(text),
             status_sentence(status),
         )?;
         self.certification.check()?;
-        refusal::require_applied(status, self.detail, operations).map_err(|mut failure| {
+        refusal::require_applied(status, self.detail, rule, operations).map_err(|mut failure| {
             if let Some(given) = self.failed_index().and_then(|index| index.checked_sub(*added))
                 && *added > 0
             {

@@ -8,6 +8,7 @@ use std::path::Path;
 use clap::Args;
 use quipu_client::linked::Ledgers;
 use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus};
+use quipu_client::rules::RuleRefusal;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_ledger::policy::Detail;
@@ -24,7 +25,7 @@ use crate::output::json::{operations_json, with_detail};
 use crate::output::{Output, instructions, intents};
 use crate::rpc::origin::fetch::OriginFetcher;
 use crate::rpc::origin::{TransactionOrigin, operation_lines};
-use crate::rpc::refusal::read_detail;
+use crate::rpc::refusal::{read_detail, read_rule};
 use crate::rpc::shards::{Rings, run_with_ledgers, with_shard};
 use crate::session::{READ_TIMEOUT, Session, genesis_of, unexpected_response};
 
@@ -89,7 +90,25 @@ impl Show {
                 let mut origins = OriginFetcher::new(&session, timeout).sharded(rings.namespaces());
                 let origin = origins.of_status(&status).await?;
                 let detail = read_detail(&session.client, &status, timeout).await;
-                return show_executed(&status, detail, origin.as_ref(), shard.as_deref(), output);
+                let operations = origin
+                    .as_ref()
+                    .map(|origin| origin.transaction.body().operations.as_slice());
+                let rule = read_rule(
+                    &session.client,
+                    &status,
+                    detail,
+                    operations.unwrap_or_default(),
+                    timeout,
+                )
+                .await;
+                return show_executed(
+                    &status,
+                    detail,
+                    rule.as_ref(),
+                    origin.as_ref(),
+                    shard.as_deref(),
+                    output,
+                );
             }
             ResponseBody::Possible { time, height } => {
                 let until = expires_at.map_or_else(String::new, |until| format!(" until {}", time_text(until)));
@@ -176,6 +195,7 @@ fn show_unexecuted(json: serde_json::Value, signed: &SignedTransaction, output: 
 fn show_executed(
     status: &TransactionStatus,
     detail: Option<Detail>,
+    rule: Option<&RuleRefusal>,
     origin: Option<&TransactionOrigin>,
     shard: Option<&str>,
     output: Output,
@@ -184,10 +204,10 @@ fn show_executed(
     let place = shard.map(|name| format!("  on {name}")).unwrap_or_default();
     output.data(
         &with_shard(
-            with_detail(TransactionOrigin::transaction_json(origin, status), detail),
+            with_detail(TransactionOrigin::transaction_json(origin, status), detail, rule),
             shard,
         ),
-        outcome_text(status, detail, &[]) + &place + &details,
+        outcome_text(status, detail, rule, &[]) + &place + &details,
     )?;
     if origin.is_none() {
         output.note(format_args!(

@@ -108,18 +108,19 @@ impl Submit {
             return certification.check();
         }
         if let (1, Some(status), Ok(())) = (count, summary.last, &result) {
+            let (detail, rule) = (summary.last_detail, summary.last_rule.as_ref());
             let json = with_fields(
-                with_shard(with_detail(status_json(&status), summary.last_detail), shard),
+                with_shard(with_detail(status_json(&status), detail, rule), shard),
                 [("already", (summary.already_executed == 1).into())],
             );
             let json = instructions::add_to(json, operations, Some(status.outcome), None);
-            let mut text = certification.text(outcome_text(&status, summary.last_detail, operations));
+            let mut text = certification.text(outcome_text(&status, detail, rule, operations));
             if status.outcome == Outcome::Applied {
                 text += &instructions::lines(operations, Some(status.outcome));
             }
             output.done(&certification.add_to(json), text, status_sentence(&status))?;
             certification.check()?;
-            return require_applied(&status, summary.last_detail, operations);
+            return require_applied(&status, detail, rule, operations);
         }
         output.done(
             &certification.add_to(summary.json()),

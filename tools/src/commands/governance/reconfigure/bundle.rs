@@ -184,7 +184,7 @@ async fn submit_put(
     let failure = match submit_until_final_with(&session.client, &transaction, timeout, true).await {
         Ok(FinalStatus::Executed(status)) => {
             let detail = refusal::read_detail(&session.client, &status, timeout).await;
-            match refusal::require_applied(&status, detail, &transaction.body().operations) {
+            match refusal::require_applied(&status, detail, None, &transaction.body().operations) {
                 Ok(()) => return Ok(Some(status.version.height.next())),
                 Err(failure) => failure,
             }

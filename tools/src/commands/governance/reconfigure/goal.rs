@@ -11,6 +11,7 @@ use quipu_ledger::limits::MAX_POLICY_NAMESPACE_BYTES;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Policy};
+use quipu_ledger::rule_list::RuleList;
 
 use crate::error::CliError;
 
@@ -22,10 +23,13 @@ pub(crate) enum Goal {
     Policy(Namespace, Policy),
     /// The namespace has the assets policy, and its issuers may freeze accounts.
     Controls(Namespace),
+    /// The namespace has exactly these rules.
+    Rules(Namespace, RuleList),
 }
 
 impl Goal {
-    /// The upgrade and the policy, without approvals, that a chain with `governance` still needs.
+    /// The upgrade and the policy, without approvals, that a chain with `governance` still needs. Rules are always
+    /// requested, because `governance` does not have them.
     pub(super) fn requests(
         &self,
         governance: &ChainGovernance,
@@ -33,10 +37,18 @@ impl Goal {
         expires_at: TimeMs,
     ) -> RequestBundle {
         let mut bundle = RequestBundle::default();
-        let (level, policy) = match self {
+        let set_policy = |namespace: &Namespace, policy| {
+            (governance.policy(namespace) != Some(policy))
+                .then(|| GovernanceAction::SetPolicy(namespace.clone(), policy))
+        };
+        let (level, action) = match self {
             Self::Level(level) => (*level, None),
-            Self::Policy(namespace, policy) => (Level::POLICIES, Some((namespace, policy))),
-            Self::Controls(namespace) => (Level::PAYMENTS, Some((namespace, &Policy::Assets))),
+            Self::Policy(namespace, policy) => (Level::POLICIES, set_policy(namespace, *policy)),
+            Self::Controls(namespace) => (Level::PAYMENTS, set_policy(namespace, Policy::Assets)),
+            Self::Rules(namespace, list) => (
+                Level::RULES,
+                Some(GovernanceAction::SetRules(namespace.clone(), list.clone())),
+            ),
         };
         if governance.level < level {
             let request = Upgrade {
@@ -47,14 +59,12 @@ impl Goal {
             let approvals = Vec::new();
             bundle.upgrade = Some(Approved { request, approvals });
         }
-        if let Some((namespace, policy)) = policy
-            && governance.policy(namespace) != Some(*policy)
-        {
+        if let Some(action) = action {
             let request = GovernanceRequest {
                 network,
                 sequence: governance.next_sequence,
                 expires_at,
-                action: GovernanceAction::SetPolicy(namespace.clone(), *policy),
+                action,
             };
             let approvals = Vec::new();
             bundle.policy = Some(Approved { request, approvals });
@@ -66,6 +76,7 @@ impl Goal {
     pub(super) fn reached_text(&self, governance: &ChainGovernance) -> String {
         match self {
             Self::Level(_) => format!("the chain already has protocol level {}", governance.level),
+            Self::Rules(namespace, _) => format!("namespace {namespace} already has these rules"),
             Self::Controls(namespace) => format!("namespace {namespace} already allows controls"),
             Self::Policy(namespace, policy) => {
                 format!(
@@ -98,14 +109,6 @@ pub(super) fn add_controls(
     first
 }
 
-/// The namespace and the policy of a request. `None` for any other action.
-fn requested_policy(request: &GovernanceRequest) -> Option<(&Namespace, Policy)> {
-    match &request.action {
-        GovernanceAction::SetPolicy(namespace, policy) => Some((namespace, *policy)),
-        _ => None,
-    }
-}
-
 /// The requests of `bundle` that are not in force yet.
 pub(super) async fn pending(
     client: &Client,
@@ -120,10 +123,12 @@ pub(super) async fn pending(
     let Some(Approved { request, .. }) = &bundle.policy else {
         return Ok(pending);
     };
-    let is_in_force = match requested_policy(request) {
-        Some((name, policy)) => governance.policy(name) == Some(policy),
-        None if request.sequence >= governance.next_sequence => false,
-        None => {
+    let is_in_force = match &request.action {
+        GovernanceAction::SetPolicy(name, policy) => governance.policy(name) == Some(*policy),
+        _ if request.sequence >= governance.next_sequence => false,
+        // A later request may have replaced them.
+        GovernanceAction::SetRules(name, list) => client.rules(name, None, timeout).await? == *list,
+        _ => {
             let (system, key) = (
                 quipu_ledger::system::system_namespace(),
                 GovernanceRequest::key(request.sequence),
@@ -157,7 +162,15 @@ pub(super) async fn check(
     let Some(Approved { request, .. }) = &pending.policy else {
         return Ok(());
     };
-    let Some((namespace, policy)) = requested_policy(request) else {
+    if let GovernanceAction::SetRules(_, list) = &request.action
+        && let Err(error) = list.clone().compile()
+    {
+        return Err(CliError::refused(
+            Detail::Malformed,
+            format!("the request's rules are invalid: {error}"),
+        ));
+    }
+    let GovernanceAction::SetPolicy(ref namespace, policy) = request.action else {
         let (text, hint) = match request.sequence.cmp(&governance.next_sequence) {
             std::cmp::Ordering::Equal => return Ok(()),
             std::cmp::Ordering::Less => (

@@ -19,7 +19,7 @@ use crate::rpc::shard_set::{Shard, ShardSet};
 pub(crate) struct Inheritance {
     pub(super) network: NetworkId,
     pub(super) level: Level,
-    /// The policies and controls of the namespaces that it gains.
+    /// The policies and controls of the namespaces that it gains, and the rules of those that it shares.
     pub(super) policies: Vec<GovernanceAction>,
     /// Its next membership, if that differs from the current one.
     pub(super) membership: Option<Membership>,
@@ -71,6 +71,16 @@ impl Inheritance {
             policies.push(GovernanceAction::SetPolicy(name.clone(), *policy));
             if has_controls(&model.session.client, &model.governance, name, ledger.timeout).await? {
                 policies.push(GovernanceAction::AllowControls(name.clone()));
+            }
+        }
+        // The rules of `namespace` come with its ring. Rules that the ledger already has stay.
+        for (name, list) in model
+            .rules
+            .iter()
+            .filter(|(name, _)| *name != namespace && is_shared(name))
+        {
+            if !list.0.is_empty() && ledger.client.rules(name, None, ledger.timeout).await?.0.is_empty() {
+                policies.push(GovernanceAction::SetRules(name.clone(), list.clone()));
             }
         }
         Ok(Self {

@@ -18,6 +18,7 @@ use super::{diff_memberships, printable};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
+use crate::output::rules::{bypass_warnings, counted, to_toml};
 
 /// The content of a request file, which can be described as text.
 pub(crate) trait DescribeRequest {
@@ -150,6 +151,15 @@ fn action_text(action: &GovernanceAction, network: NetworkId) -> String {
         }
         GovernanceAction::SetRing(namespace, ring) => format!("spreads namespace {namespace} {}", ring_text(ring)),
         GovernanceAction::AllowControls(namespace) => format!("allows controls in namespace {namespace}, for ever"),
+        GovernanceAction::SetRules(namespace, list) if list.0.is_empty() => {
+            format!("removes all rules of namespace {namespace}")
+        }
+        GovernanceAction::SetRules(namespace, list) => {
+            format!(
+                "sets {} in namespace {namespace}, replacing any earlier ones",
+                counted(list.0.len(), "rule")
+            )
+        }
         _ => printable(&format!("performs {action:?}")),
     }
 }
@@ -163,6 +173,16 @@ impl DescribeRequest for RequestBundle {
         if let Some(Approved { request, .. }) = &self.policy {
             let action = action_text(&request.action, request.network);
             lines.push(format!("{action} (governance request {})", request.sequence));
+            if let GovernanceAction::SetRules(_, list) = &request.action
+                && !list.0.is_empty()
+            {
+                let file = to_toml(list);
+                lines.extend(
+                    file.lines()
+                        .filter(|line| !line.is_empty())
+                        .map(|line| format!("    {line}")),
+                );
+            }
         }
         if let Some(change) = &self.change {
             lines.extend(diff_memberships(before, &change.request.membership));
@@ -187,8 +207,8 @@ impl DescribeRequest for RequestBundle {
             );
             if request.level >= Level::PAYMENTS {
                 lines.push(
-                    "update every relayer too: one of an earlier release cannot record the refusals of level 4, so a \
-                     refused intent would keep its locks until its deadline"
+                    "update every relayer too: one of an earlier release cannot record the refusals of levels 4 and 5, so \
+                     a refused intent would keep its locks until its deadline"
                         .to_owned(),
                 );
             }
@@ -198,6 +218,15 @@ impl DescribeRequest for RequestBundle {
                 "every issuer in '{namespace}' gains the power to freeze accounts in its asset, existing ones too, and \
                  to transfer their funds without the owner's consent; this cannot be undone"
             ));
+        }
+        if let Some(GovernanceAction::SetRules(_, list)) = self.policy.as_ref().map(|it| &it.request.action) {
+            lines.extend(bypass_warnings(list));
+            // Another program may have written the request.
+            if let Err(error) = list.clone().compile() {
+                lines.push(printable(&format!(
+                    "do not approve this request: its rules are invalid: {error}"
+                )));
+            }
         }
         if let Some(change) = &self.change {
             lines.extend(warnings(before, &change.request.membership));

@@ -34,7 +34,7 @@ pub(super) fn warnings(before: &Membership, after: &Membership) -> Vec<String> {
     lines.iter().map(|line| printable(line)).collect()
 }
 
-/// Roles that members receive and that no namespace grants. These are usually misspelt.
+/// Roles that members receive and that no namespace grants. These may be misspelt.
 fn unknown_roles(before: &Membership, after: &Membership) -> Vec<String> {
     let grants = after.namespaces.iter().flat_map(|namespace| &namespace.writers);
     let granted: BTreeSet<&str> = grants
@@ -55,7 +55,10 @@ fn unknown_roles(before: &Membership, after: &Membership) -> Vec<String> {
     };
     let warning = |(role, members)| {
         let members = first_few(&members);
-        format!("no namespace grants the role '{role}' (given to {members}); roles with write access: {granted}")
+        format!(
+            "no namespace grants the role '{role}' (given to {members}); roles with write access: {granted}; ignore \
+             this if rules use the role"
+        )
     };
     unknown.into_iter().map(warning).collect()
 }
@@ -168,7 +171,8 @@ mod tests {
         let mut before = membership();
         assert_eq!(
             after(&before, |new| new.members[0].roles.insert(0, "a\u{1b}".to_owned())),
-            "no namespace grants the role 'a\\u{1b}' (given to client); roles with write access: writer"
+            "no namespace grants the role 'a\\u{1b}' (given to client); roles with write access: writer; ignore \
+             this if rules use the role"
         );
         before.members[0].roles = vec!["reader".to_owned()];
         assert_eq!(after(&before, |new| new.members[0].roles.push("writer".to_owned())), "");

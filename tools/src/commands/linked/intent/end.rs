@@ -79,7 +79,12 @@ impl End {
                 .apply(&operations)
                 .await
                 .map_err(|error| LinkedError::Write(own.name.clone(), error))?;
-            let (row, line) = status_row(own.network(), &own.name, Some(&Some(IntentStatus::after(decision))));
+            let (row, line) = status_row(
+                own.network(),
+                &own.name,
+                Some(&Some(IntentStatus::after(decision))),
+                None,
+            );
             let json = json!({"id": id.to_string(), "decision": decision.name(), "ledgers": [row]});
             output.done(&json, format!("intent        {id}\n{line}"), "the intent was ended")
         })

@@ -13,7 +13,7 @@ use quipu_ledger::intent::{Intent, Leg, SignedIntent};
 use quipu_ledger::limits::MAX_INTENT_LIFETIME_MS;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::policy::Owner;
+use quipu_ledger::policy::{Owner, Policy};
 use quipu_ledger::shard::stored_key;
 
 use super::{file, show};
@@ -22,8 +22,8 @@ use crate::commands::data::asset::context::AssetContext;
 use crate::commands::data::asset::plan::{Plan, Step};
 use crate::commands::data::tx::apply::read_steps;
 use crate::error::{CliError, ExitKind};
-use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};
+use crate::output::{Output, describe};
 use crate::rpc::chain_time;
 use crate::session::ledgers::{LedgerArgs, find_ledger};
 use crate::session::{READ_TIMEOUT, Session, genesis_of};
@@ -121,6 +121,7 @@ impl New {
                 .iter()
                 .try_for_each(|(ledger, membership)| add_consents(&mut intent, ledger, membership))?;
         }
+        declare_reads(ledgers, &mut intent, &involved, output).await?;
         intent
             .check()
             .map_err(|error| CliError::usage(error).hint("nothing was written"))?;
@@ -170,6 +171,33 @@ impl New {
         }
         Ok(operations)
     }
+}
+
+/// Adds the reads of the ledgers' rules to the legs, and warns of those that the signers cannot lock.
+async fn declare_reads(
+    ledgers: &Ledgers,
+    intent: &mut Intent,
+    involved: &[(Ledger, Membership)],
+    output: Output,
+) -> Result<(), CliError> {
+    let given = Vec::from_iter(intent.legs.iter().map(|leg| leg.operations.len()));
+    ledgers.declare_reads(intent).await?;
+    let signers = intent.signers();
+    for ((leg, given), (ledger, membership)) in intent.legs.iter().zip(given).zip(involved) {
+        for read in leg.operations.iter().skip(given).filter(|_| !intent.is_local()) {
+            let namespace = Policy::base_of(read.namespace()).unwrap_or_else(|| read.namespace().clone());
+            let mut members = signers.iter().filter_map(|key| membership.member(key));
+            if !members.any(|member| membership.may_write(member, &namespace)) {
+                output.note(format_args!(
+                    "warning: a rule of '{}' reads a key that no signer may write, so the intent cannot lock it ({}); \
+                     add a writer with --consent",
+                    ledger.name,
+                    describe::operation(read)
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn warn_of_missing_links(ledgers: &Ledgers, intent: &Intent, output: Output) -> Result<(), CliError> {

@@ -1,11 +1,13 @@
 //! `intent send`: relays a signed intent to its end, and saves the receipt of the decision.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use quipu_client::linked::{IntentRun, Ledgers, Phase};
 use quipu_client::protocol::{RequestBody, ResponseBody};
-use quipu_crypto::id::TransactionId;
+use quipu_client::rules::RuleRefusal;
+use quipu_crypto::id::{NetworkId, TransactionId};
 use quipu_ledger::intent::{Decision, Intent, SignedIntent};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::receipt::{Receipt, VerifyPolicy};
@@ -14,11 +16,12 @@ use quipu_ledger::step::Step;
 use serde_json::{Value, json};
 
 use super::file;
-use super::show::status_row;
+use super::show::{refusing_rule, status_row};
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::rpc::certification::request_certified;
+use crate::rpc::refusal::cause_text;
 use crate::session::ledgers::LedgerArgs;
 use crate::session::{SUBMIT_TIMEOUT, Session, unexpected_response};
 
@@ -46,6 +49,9 @@ enum PhaseArg {
     Decided,
 }
 
+/// The rule with which each ledger has refused the intent.
+type RefusingRules = BTreeMap<NetworkId, RuleRefusal>;
+
 impl Send {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let (signed, path) = (self.read_signed()?, self.receipt_path()?);
@@ -67,11 +73,16 @@ impl Send {
                         Ok(Some((id, &path)))
                     });
             }
-            let (json, text) = describe(&run, intent, ledgers, saved.clone().unwrap_or_default());
+            let mut rules = RefusingRules::new();
+            for (network, status) in &run.progress().statuses {
+                let rule = refusing_rule(ledgers, *network, intent.id(), Some(status)).await;
+                rules.extend(rule.map(|rule| (*network, rule)));
+            }
+            let (json, text) = describe(&run, intent, ledgers, &rules, saved.clone().unwrap_or_default());
             output.done(&json, text, format!("intent {} was sent", intent.id()))?;
             result?;
             saved.map_err(|error| error.hint("the decision stands; repeat the command to get its receipt"))?;
-            require_not_aborted(&run, intent, ledgers)
+            require_not_aborted(&run, intent, ledgers, &rules)
         })
     }
 
@@ -123,13 +134,18 @@ fn describe(
     run: &IntentRun<'_>,
     intent: &Intent,
     ledgers: &Ledgers,
+    rules: &RefusingRules,
     receipt: Option<(TransactionId, &PathBuf)>,
 ) -> (Value, String) {
     let (id, progress, home) = (intent.id(), run.progress(), ledgers.name(intent.home));
-    let rows = intent
-        .ledgers()
-        .into_iter()
-        .map(|network| status_row(network, &ledgers.name(network), progress.statuses.get(&network)));
+    let rows = intent.ledgers().into_iter().map(|network| {
+        status_row(
+            network,
+            &ledgers.name(network),
+            progress.statuses.get(&network),
+            rules.get(&network),
+        )
+    });
     let (rows, mut lines): (Vec<Value>, Vec<String>) = rows.unzip();
     lines.sort();
     lines.extend(receipt.map(|(_, path)| {
@@ -157,10 +173,18 @@ fn describe(
     )
 }
 
-fn require_not_aborted(run: &IntentRun<'_>, intent: &Intent, ledgers: &Ledgers) -> Result<(), CliError> {
+fn require_not_aborted(
+    run: &IntentRun<'_>,
+    intent: &Intent,
+    ledgers: &Ledgers,
+    rules: &RefusingRules,
+) -> Result<(), CliError> {
+    let rule = run.refusal().and_then(|(network, _)| rules.get(&network));
     let (cause, detail) = match (run.refusal(), run.progress().decision) {
         (Some((network, detail)), _) => {
-            let cause = detail.map(|detail| format!(": {detail}")).unwrap_or_default();
+            let cause = detail
+                .map(|detail| format!(": {}", cause_text(detail, rule)))
+                .unwrap_or_default();
             (format!("ledger '{}' refused it{cause}", ledgers.name(network)), detail)
         }
         (None, Some(Decision::Abort)) => (Detail::IntentExpired.to_string(), Some(Detail::IntentExpired)),
@@ -169,6 +193,7 @@ fn require_not_aborted(run: &IntentRun<'_>, intent: &Intent, ledgers: &Ledgers) 
     let text = format!("intent {} has no effect on any ledger: {cause}", intent.id());
     Err(CliError::new(ExitKind::Rejected, "aborted", text)
         .detail(detail)
+        .rule(rule)
         .hint("it can never be committed; to try again, write and sign a new intent"))
 }
 

@@ -8,6 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesOrdered;
 use quipu_client::linked::{Ledger, Ledgers};
+use quipu_client::rules::RuleRefusal;
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::intent::{Decision, Intent, IntentId, IntentStatus, SignedIntent};
@@ -23,6 +24,8 @@ use crate::error::{CliError, ExitKind, time_text};
 use crate::output::Output;
 use crate::output::format::{bytes_json, with_fields};
 use crate::output::intents::{intent_json, intent_lines};
+use crate::output::json::with_detail;
+use crate::rpc::refusal::cause_text;
 use crate::rpc::shards::{Rings, with_shard};
 use crate::session::ledgers::LedgerArgs;
 use crate::session::{READ_TIMEOUT, signing_key};
@@ -64,7 +67,12 @@ pub(super) fn describe(signed: &SignedIntent, name: &dyn Fn(NetworkId) -> String
 }
 
 /// The JSON and the text line of an intent's status on one ledger. `None` if the ledger did not respond.
-pub(super) fn status_row(network: NetworkId, name: &str, status: Option<&Option<IntentStatus>>) -> (Value, String) {
+pub(super) fn status_row(
+    network: NetworkId,
+    name: &str,
+    status: Option<&Option<IntentStatus>>,
+    rule: Option<&RuleRefusal>,
+) -> (Value, String) {
     let word = status.map_or("unreachable", |status| {
         status.as_ref().map_or("not_prepared", IntentStatus::name)
     });
@@ -73,18 +81,33 @@ pub(super) fn status_row(network: NetworkId, name: &str, status: Option<&Option<
         _ => None,
     };
     let cause = code.map(|code| match Detail::from_code(code.as_str()) {
-        Some(detail) => format!(": {detail}"),
+        Some(detail) => format!(": {}", cause_text(detail, rule)),
         None => format!(": {code}"),
     });
     let json = json!({"name": name, "network": network.to_string(), "status": word, "detail": code.map(quipu_ledger::policy::Name::as_str)});
     (
-        json,
+        with_detail(json, rule.map(|_| Detail::RuleFailed), rule),
         format!(
             "ledger        {name}: {}{}",
             word.replace('_', " "),
             cause.unwrap_or_default()
         ),
     )
+}
+
+/// The rule with which a ledger has refused the intent `id`, if `status` says that one has.
+pub(super) async fn refusing_rule(
+    ledgers: &Ledgers,
+    network: NetworkId,
+    id: IntentId,
+    status: Option<&Option<IntentStatus>>,
+) -> Option<RuleRefusal> {
+    match status? {
+        Some(IntentStatus::Refused(code)) if code.as_str() == Detail::RuleFailed.code() => {
+            ledgers.get(network).await.ok()?.refusing_rule(id).await
+        }
+        _ => None,
+    }
 }
 
 impl Sign {
@@ -127,11 +150,11 @@ impl Show {
             };
             let decision = found.decision.map(Decision::name);
             text += &format!("\ndecision      {}", decision.unwrap_or("none is known"));
-            let rows = found
-                .statuses
-                .iter()
-                .map(|(network, status)| status_row(*network, &ledgers.name(*network), status.as_ref()));
-            let (rows, lines): (Vec<Value>, Vec<String>) = rows.unzip();
+            let rows = found.statuses.iter().map(async |(network, status)| {
+                let rule = refusing_rule(ledgers, *network, id, status.as_ref()).await;
+                status_row(*network, &ledgers.name(*network), status.as_ref(), rule.as_ref())
+            });
+            let (rows, lines): (Vec<Value>, Vec<String>) = join_all(rows).await.into_iter().unzip();
             json = with_fields(json, [("decision", json!(decision)), ("ledgers", json!(rows))]);
             output.data(&json, format!("{text}\n{}", lines.join("\n")))
         })

@@ -25,8 +25,10 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::records::quoted;
+use crate::rpc::declared_reads::DeclaredReads;
 use crate::rpc::locks::submit_past_locks;
-use crate::rpc::refusal::reason_text;
+use crate::rpc::refusal::{read_rule, reason_text};
+use crate::rpc::rule_forecast::{FORECAST_BATCH, RuleForecast};
 use crate::rpc::signer::TransactionSigner;
 use crate::rpc::submit::FinalStatus;
 use crate::session::BULK_TIMEOUT;
@@ -130,6 +132,7 @@ impl<'s> Importer<'s> {
         let (membership, namespace) = (&self.context.membership, self.assets.namespace().clone());
         let sender = membership.member(&self.context.sender);
         let may_write = sender.is_some_and(|sender| membership.may_write(sender, &namespace));
+        let mut refusals = self.rule_refusals(if may_write { rows } else { &[] }).await?;
         for &row in rows {
             if !may_write {
                 let text = format!("the sender may not write to namespace '{namespace}'");
@@ -139,13 +142,36 @@ impl<'s> Importer<'s> {
                     .insert(row.line, (row.prepared.id.id.clone(), refusal));
             } else if !self.context.acts_for(&row.prepared.id.owner) {
                 self.explain(row, Detail::NotOwner, forecast.height, None).await;
-            } else if let Err((detail, balance)) = forecast.pay(row) {
+            } else if let Err((detail, balance)) = forecast.pay(row, !refusals.contains_key(&row.line)) {
                 self.explain(row, detail, forecast.height, balance).await;
+            } else if let Some(refusal) = refusals.remove(&row.line) {
+                self.summary
+                    .refused
+                    .insert(row.line, (row.prepared.id.id.clone(), refusal));
             } else {
                 payable.push(row);
             }
         }
         Ok(payable)
+    }
+
+    /// The rows that the namespace's rules would refuse, by line.
+    async fn rule_refusals(&self, rows: &[&PaymentRow]) -> Result<BTreeMap<u64, CliError>, CliError> {
+        let (client, timeout, mut refusals) = (&self.context.session.client, self.context.timeout, BTreeMap::new());
+        if client.rules(self.assets.namespace(), None, timeout).await?.0.is_empty() {
+            return Ok(refusals);
+        }
+        let mut forecast = RuleForecast::new(self.context.sender, timeout);
+        for rows in rows.chunks(FORECAST_BATCH) {
+            let batch = rows
+                .iter()
+                .map(|row| row.prepared.operations())
+                .collect::<Result<Vec<_>, _>>()?;
+            for (row, report) in rows.iter().zip(forecast.run(client, &batch).await) {
+                refusals.extend(report?.refusal.map(|refusal| (row.line, CliError::from(&refusal))));
+            }
+        }
+        Ok(refusals)
     }
 
     /// Sends the rows. A refusal does not stop the import, but an unknown outcome does.
@@ -163,13 +189,20 @@ impl<'s> Importer<'s> {
                 && in_flight.len() < MAX_IN_FLIGHT
                 && let Some((index, row)) = waiting.next_if(|(_, row)| accounts.try_start(row))
             {
-                let transaction = signer.sign(row.prepared.operations()?, row.memo.clone())?;
+                let (operations, memo, sender) = (row.prepared.operations()?, row.memo.clone(), session.key.public());
                 let (client, timeout) = (session.client.clone(), session.timeout.unwrap_or(BULK_TIMEOUT));
                 let signer = Arc::clone(&signer);
-                in_flight.spawn(async move {
-                    let response = submit_past_locks(&client, &transaction, Some(&signer), timeout, true).await;
-                    (index, response)
-                });
+                let response = async move {
+                    let reads = client.declare_reads(sender, &operations, timeout).await?;
+                    // An id pays once, so a repeated import need not sign the same transactions.
+                    let declared = DeclaredReads {
+                        given: operations.len(),
+                        is_resumable: false,
+                    };
+                    let transaction = signer.sign([operations, reads].concat(), memo)?;
+                    submit_past_locks(&client, &transaction, Some((&signer, declared)), timeout, true).await
+                };
+                in_flight.spawn(async move { (index, response.await) });
             }
             let Some(joined) = in_flight.join_next().await else {
                 return result;
@@ -230,12 +263,16 @@ impl<'s> Importer<'s> {
                     increment(&mut self.summary.already);
                     return Ok(RowOutcome::PaidEarlier);
                 }
-                if let Some(detail) = detail {
+                let (client, operations) = (&self.context.session.client, row.prepared.operations()?);
+                let rule = read_rule(client, &status, detail, &operations, self.context.timeout).await;
+                if let (Some(detail), None) = (detail, &rule) {
                     self.explain(row, detail, status.version.height, None).await;
                     return Ok(RowOutcome::Refused);
                 }
-                let text = reason_text(reason, None, &row.prepared.operations()?);
+                let text = reason_text(reason, detail, rule.as_ref(), &operations);
                 CliError::new(ExitKind::Rejected, reason.code(), text)
+                    .detail(detail)
+                    .rule(rule.as_ref())
             }
             FinalStatus::Rejected(rejection) => rejection.into(),
             FinalStatus::Expired => CliError::new(ExitKind::Rejected, "expired", "it expired before it was executed"),

@@ -6,7 +6,6 @@
 
 use std::fmt;
 
-use encoding_rs::{UTF_16BE, UTF_16LE};
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_OPERATIONS};
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
@@ -17,6 +16,7 @@ use serde_json::error::Category;
 
 use super::instruction::{INSTRUCTIONS, NamedFields, Text};
 use crate::commands::data::asset::plan::Step;
+use crate::input::{self, EncodingError};
 use crate::output::format::read_version;
 
 /// A message may quote the input, so it is cut to this length.
@@ -27,10 +27,8 @@ const MAX_MESSAGE_CHARS: usize = 300;
 pub(super) enum OperationFileError {
     #[error("is empty")]
     Empty,
-    #[error("line {line} is not UTF-8; save the file as UTF-8, and write binary data as {{\"hex\": ...}}")]
-    NotUtf8 { line: usize },
-    #[error("is neither UTF-8 nor UTF-16; save it as UTF-8")]
-    UnknownEncoding,
+    #[error("{0}, and write binary data as {{\"hex\": ...}}")]
+    Encoding(#[from] EncodingError),
     #[error("{}", explain(error, *operation, *found))]
     Json {
         error: serde_json::Error,
@@ -43,7 +41,7 @@ pub(super) enum OperationFileError {
 
 /// Returns the operations in the file, each with the line in which it starts.
 pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<(usize, Step)>, OperationFileError> {
-    let text = decode(bytes)?;
+    let text = input::decode(bytes)?;
     if text.trim().is_empty() {
         return Err(OperationFileError::Empty);
     }
@@ -74,27 +72,6 @@ fn start_lines(text: &str) -> impl Iterator<Item = usize> {
         (rest, line) = (after, start.saturating_add(object.matches('\n').count()));
         Some(start)
     })
-}
-
-/// Decodes UTF-8 or UTF-16, with or without a byte order mark. JSON starts with an ASCII character, so a zero byte in
-/// the first two shows UTF-16 and its byte order.
-fn decode(bytes: &[u8]) -> Result<String, OperationFileError> {
-    let encoding = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => UTF_16LE,
-        [0xfe, 0xff, ..] | [0, _, ..] => UTF_16BE,
-        _ => {
-            let text = str::from_utf8(bytes).map_err(|error| {
-                let valid = bytes.iter().take(error.valid_up_to());
-                let line = valid.filter(|byte| **byte == b'\n').count().saturating_add(1);
-                OperationFileError::NotUtf8 { line }
-            })?;
-            return Ok(text.trim_start_matches('\u{feff}').to_owned());
-        }
-    };
-    match encoding.decode_without_bom_handling_and_without_replacement(bytes) {
-        Some(text) if !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-        _ => Err(OperationFileError::UnknownEncoding),
-    }
 }
 
 /// The character at a position as `serde_json` reports it: lines and byte columns count from 1.

@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use crate::commands::data::tx::pipeline::{BulkItem, BulkPayload};
 use crate::error::CliError;
 use crate::rpc::claims::{CONCURRENT_READS, have_owners, owners_of};
+use crate::rpc::declared_reads::split_record;
 
 /// Passes on single puts, with a claim before the first put of each key that has no owner. It waits for the network, so
 /// it must be iterated on a blocking thread of the runtime.
@@ -46,10 +47,7 @@ impl<I: Iterator<Item = Result<BulkItem, CliError>>> Claiming<I> {
         let mut batch = VecDeque::from_iter(self.source.by_ref().take(CONCURRENT_READS));
         let mut first_puts = Vec::new();
         for item in batch.iter_mut().flatten() {
-            let operations = match &item.content {
-                BulkPayload::Unsigned(operations) => operations,
-                BulkPayload::Signed(transaction) => &transaction.body().operations,
-            };
+            let (operations, _) = split_record(item.content.operations());
             let key = operations.last().map(Operation::key).unwrap_or_default().to_vec();
             let is_first = self
                 .seen

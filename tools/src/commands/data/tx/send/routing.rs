@@ -178,7 +178,7 @@ impl SendArgs {
 
 /// The client for the sharded namespace among those of `operations`. A namespace whose ring cannot be read counts as
 /// not sharded, which is safe because a shard refuses a key that was not routed.
-async fn shards_of(
+pub(crate) async fn shards_of(
     ledgers: &Ledgers,
     operations: &[Operation],
     consistency: Consistency,
@@ -230,7 +230,7 @@ async fn explain(shards: &Shards, operations: &[Operation], error: LinkedError) 
             code: "not_permitted".into(),
             ..failure
         },
-        _ => failure,
+        _ => failure.rule(error.rule()),
     }
 }
 

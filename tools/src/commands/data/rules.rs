@@ -1,0 +1,66 @@
+//! `rules`: write, test, install and debug the rules of a namespace.
+
+mod case;
+mod document;
+mod eval;
+mod file;
+mod set;
+mod show;
+mod test;
+mod verdict;
+
+use clap::Subcommand;
+
+use crate::args::GlobalArgs;
+use crate::error::CliError;
+use crate::output::Output;
+
+/// The subcommands of `rules`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum RulesCommand {
+    /// Replace the rules of a namespace with those in a file.
+    ///
+    /// Compiles the rules and runs the file's tests first. Existing values are not checked again. A file with only the
+    /// line `[rule]` removes all rules. Upgrades the chain to protocol level 5 if necessary, which cannot be rolled
+    /// back. Needs the administrators' approval, and a member's key to send the requests. An interrupted command can be
+    /// repeated.
+    Set(set::Set),
+    /// Print the rules of a namespace, as a file that `rules set` accepts.
+    ///
+    /// On a sharded network, warns if the shards have different rules.
+    Show(show::Show),
+    /// Compile a rule file and run its tests, without a network.
+    ///
+    /// Each `[[test]]` has a `name`, a write (`key`, `old` and `new`, or `payment`), optionally `sender`, `time` and
+    /// `state`, and `expect`: "pass", or the name of the first rule that refuses. Exits with code 1 on a mismatch.
+    Test(test::Test),
+    /// Evaluate the rules for a file of operations on the current state, and send nothing.
+    ///
+    /// Prints the verdict, the keys that the rules read, and the steps that they use. It checks only rules, not
+    /// permissions, policies or conditions. Exits with code 6 if a rule refuses.
+    Try(verdict::Try),
+    /// Evaluate the rules of a past transaction again.
+    ///
+    /// Uses the rules, the values, the sender's roles and the time that the ledger used. Prints the rule that refused,
+    /// and the values of its parts. Needs a node that has not pruned this history. If the ledger is a shard, the other
+    /// shards are searched too.
+    Explain(verdict::Explain),
+    /// Evaluate one CEL expression, without a network.
+    ///
+    /// The budget is 1,000,000 steps, and `get` and `raw` are errors. Exits with code 1 if the expression does not
+    /// compile (`unsupported`) or its evaluation fails (`evaluation_error`).
+    Eval(eval::Eval),
+}
+
+impl RulesCommand {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        match self {
+            Self::Set(command) => command.run(global, output),
+            Self::Show(command) => command.run(global, output),
+            Self::Test(command) => command.run(output),
+            Self::Try(command) => command.run(global, output),
+            Self::Explain(command) => command.run(global, output),
+            Self::Eval(command) => command.run(output),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! `rules show`: the rules of a namespace, as a rule file.
+
+use clap::Args;
+use quipu_crypto::id::Height;
+use quipu_ledger::operation::Namespace;
+use quipu_node::api::http::view::RuleView;
+use serde::Serialize;
+
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::governance::agreement;
+use crate::commands::governance::namespace::missing_error;
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::output::format::{read_namespace, to_json};
+use crate::output::rules::to_toml;
+use crate::rpc::shard_set::ShardSet;
+use crate::session::{READ_TIMEOUT, Session};
+
+#[derive(Args, Debug)]
+pub(crate) struct Show {
+    /// The namespace.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    namespace: Namespace,
+    /// Show the rules as they were after this block. Each shard has its own heights.
+    #[arg(long, value_name = "HEIGHT")]
+    at: Option<Height>,
+    #[command(flatten)]
+    identity: IdentityArgs,
+}
+
+#[derive(Serialize)]
+struct RulesView<'r> {
+    namespace: &'r str,
+    rules: Vec<RuleView>,
+    warnings: &'r [String],
+}
+
+impl Show {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let (session, timeout) = (
+            Session::open(global, &self.identity)?,
+            global.timeout.unwrap_or(READ_TIMEOUT),
+        );
+        let (client, name) = (&session.client, &self.namespace);
+        let (list, shards) = session.run(async {
+            let list = client.rules(name, self.at, timeout).await?;
+            if self.at.is_some() {
+                return Ok((list, None));
+            }
+            if list.0.is_empty() && client.membership(timeout).await?.rights(name).is_none() {
+                let missing = missing_error(name);
+                return Err(CliError::new(ExitKind::NotFound, "not_found", missing.message).hint(missing.hint));
+            }
+            Ok((list, ShardSet::read(&session, &[], timeout).await?))
+        })?;
+        let warnings = Vec::from_iter(shards.iter().flat_map(|shards| agreement::rule_warnings(shards, name)));
+        let view = RulesView {
+            namespace: name.as_str(),
+            rules: list.0.iter().map(RuleView::from).collect(),
+            warnings: &warnings,
+        };
+        output.data(&to_json(view), to_toml(&list))?;
+        for warning in &warnings {
+            output.note(format_args!("warning: {warning}"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! `rules test`: runs the tests of a rule file.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use quipu_ledger::display::escape_inline;
+use quipu_ledger::operation::Namespace;
+use serde::Serialize;
+
+use super::case::{PASS, TestCase};
+use super::file::RuleFile;
+use super::verdict::part_lines;
+use crate::commands::governance::reconfigure::printable;
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::format::{read_namespace, to_json};
+use crate::output::rules::{bypass_warnings, counted};
+
+#[derive(Args, Debug)]
+pub(crate) struct Test {
+    /// The rule file, at most 1 MiB; `-` is standard input.
+    file: PathBuf,
+    /// The namespace in which the tests write. It matters if a rule reads other keys of its own namespace.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    namespace: Namespace,
+}
+
+#[derive(Serialize)]
+struct ReportView {
+    rules: String,
+    passed: String,
+    failed: String,
+    warnings: Vec<String>,
+    tests: Vec<TestView>,
+}
+
+#[derive(Serialize)]
+pub(super) struct TestView {
+    name: String,
+    line: String,
+    expect: String,
+    result: String,
+    pub(super) ok: bool,
+    /// Why the refusing rule gave neither true nor false.
+    error: Option<String>,
+    steps: String,
+    budget: String,
+    #[serde(skip)]
+    pub(super) text: String,
+}
+
+pub(super) fn run_tests(file: &RuleFile) -> Vec<TestView> {
+    let run = |(line, case): &(usize, TestCase)| {
+        let report = case.run(&file.rules);
+        let (refusal, steps, budget) = (report.refusal.as_ref(), report.steps, report.budget);
+        let (result, error) = (
+            refusal.map(|it| it.rule.name.as_str()),
+            refusal.and_then(|it| it.error.clone()),
+        );
+        let (ok, name) = (result == case.expected.as_deref(), escape_inline(case.name.as_bytes()));
+        let expect = case.expected.as_deref().unwrap_or(PASS).to_owned();
+        let failed = format!("FAILED  {name} (line {line}): expected {expect}, but");
+        let text = match refusal {
+            // A mistake in a test's value also makes a rule refuse, so the author should see the cause.
+            _ if ok => {
+                let cause = error.iter().map(|error| format!("; error: {}", printable(error)));
+                format!("ok      {name} ({steps} of {budget} steps{})", String::from_iter(cause))
+            }
+            Some(refusal) => format!("{failed} rule '{}' refuses{}", refusal.rule.name, part_lines(refusal)),
+            None => format!("{failed} the write passes"),
+        };
+        TestView {
+            name: case.name.clone(),
+            line: line.to_string(),
+            result: result.unwrap_or(PASS).to_owned(),
+            steps: steps.to_string(),
+            budget: budget.to_string(),
+            expect,
+            ok,
+            error,
+            text,
+        }
+    };
+    file.tests.iter().map(run).collect()
+}
+
+impl Test {
+    pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
+        let file = RuleFile::read(&self.file, &self.namespace)?;
+        let (tests, list) = (run_tests(&file), file.rules.list());
+        let [passed, failed] = [true, false].map(|ok| tests.iter().filter(|test| test.ok == ok).count());
+        let lines = String::from_iter(tests.iter().map(|test| format!("{}\n", test.text)));
+        let text = format!(
+            "{lines}{}; {} passed, {failed} failed",
+            counted(list.0.len(), "rule"),
+            counted(passed, "test")
+        );
+        let view = ReportView {
+            rules: list.0.len().to_string(),
+            passed: passed.to_string(),
+            failed: failed.to_string(),
+            warnings: bypass_warnings(list),
+            tests,
+        };
+        output.data(&to_json(&view), text)?;
+        for warning in &view.warnings {
+            output.note(format_args!("warning: {warning}"));
+        }
+        if failed > 0 {
+            return Err(CliError::general(
+                "tests_failed",
+                format!("{} failed", counted(failed, "test")),
+            ));
+        }
+        Ok(())
+    }
+}

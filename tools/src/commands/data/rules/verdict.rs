@@ -1,0 +1,222 @@
+//! `rules try` and `rules explain`: the verdict of the rules on a planned or a past transaction.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use clap::Args;
+use quipu_client::protocol::Consistency;
+use quipu_client::rules::RuleRefusal;
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::TransactionId;
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::Detail;
+use quipu_ledger::rule_list::{DryRun, Refusal};
+use quipu_ledger::shard::plain_key;
+use quipu_node::api::http::view::Text;
+use serde::Serialize;
+
+use super::file::RuleFile;
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::data::asset::context::AssetContext;
+use crate::commands::data::asset::plan::Plan;
+use crate::commands::data::tx::apply::read_steps;
+use crate::commands::data::tx::outcome_text;
+use crate::commands::data::tx::send::routing::shards_of;
+use crate::commands::governance::reconfigure::printable;
+use crate::error::CliError;
+use crate::output::format::{read_namespace, to_json, with_fields};
+use crate::output::{Output, describe};
+use crate::rpc::block::status_json;
+use crate::rpc::claims::ClaimArgs;
+use crate::rpc::refusal::read_detail;
+use crate::rpc::shards::{Rings, run_with_ledgers, with_shard};
+use crate::session::{READ_TIMEOUT, Session};
+
+#[derive(Args, Debug)]
+pub(crate) struct Try {
+    /// A JSON list of operations, as for `tx apply`; `-` is standard input.
+    #[arg(value_name = "OPERATIONS")]
+    file: PathBuf,
+    /// Use the rules in this file in place of those that --namespace has.
+    #[arg(long, value_name = "FILE")]
+    rules: Option<PathBuf>,
+    /// The namespace of --rules, and of the operations that do not name one.
+    #[arg(long, default_value = "default", value_parser = read_namespace)]
+    namespace: Namespace,
+    #[command(flatten)]
+    claims: ClaimArgs,
+    #[command(flatten)]
+    identity: IdentityArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Explain {
+    /// The transaction's id.
+    transaction: Hash,
+    #[command(flatten)]
+    identity: IdentityArgs,
+}
+
+#[derive(Serialize)]
+struct VerdictView<'r> {
+    verdict: &'static str,
+    detail: Option<&'static str>,
+    rule: Option<RuleRefusal>,
+    /// Why the rule gave neither true nor false.
+    error: Option<&'r str>,
+    parts: Vec<PartView<'r>>,
+    reads: Vec<ReadView<'r>>,
+    steps: String,
+    budget: String,
+}
+
+#[derive(Serialize)]
+struct PartView<'r> {
+    expression: &'r str,
+    value: &'r str,
+}
+
+#[derive(Serialize)]
+struct ReadView<'r> {
+    namespace: &'r str,
+    key: Text,
+    present: bool,
+}
+
+impl Try {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let (namespace, timeout) = (&self.namespace, global.timeout.unwrap_or(READ_TIMEOUT));
+        let file = self
+            .rules
+            .as_ref()
+            .map(|path| RuleFile::read(path, namespace))
+            .transpose()?;
+        let replaced = file.as_ref().map(|file| (namespace, file.rules.list()));
+        let (steps, session) = (
+            read_steps(&self.file, namespace)?,
+            Session::open(global, &self.identity)?,
+        );
+        let runs = run_with_ledgers(&session, global, timeout, async |ledgers| {
+            let mut plan = Plan::new(AssetContext::online(&session, output).await?);
+            for (line, step) in &steps {
+                plan.add(step, Some(*line)).await?;
+            }
+            let operations = self
+                .claims
+                .add_claims(&session, &plan.operations()?, timeout)
+                .await?
+                .operations;
+            if replaced.is_some() && operations.iter().all(|it| it.namespace() != namespace) {
+                let text = format!("--rules is for namespace '{namespace}', which no operation uses");
+                return Err(CliError::usage(text).hint("name the namespace of the rules with --namespace"));
+            }
+            let groups = match shards_of(ledgers, &operations, Consistency::Linearizable, timeout).await? {
+                Some(shards) => {
+                    shards.refresh().await;
+                    shards.split(&operations)?
+                }
+                None => vec![(ledgers.first().network(), operations)],
+            };
+            let (mut runs, earlier) = (Vec::new(), BTreeMap::new());
+            for (network, stored) in groups {
+                let ledger = ledgers.get(network).await?;
+                let report = ledger
+                    .client
+                    .try_rules(ledger.key.public(), &stored, replaced, &earlier, timeout)
+                    .await?;
+                runs.push((stored, report));
+            }
+            Ok(runs)
+        })?;
+        let (view, text) = describe_runs(&runs);
+        output.data(&to_json(view), text)?;
+        let refusal = runs.iter().find_map(|(_, report)| report.refusal.as_ref());
+        refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
+    }
+}
+
+impl Explain {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let (session, timeout) = (
+            Session::open(global, &self.identity)?,
+            global.timeout.unwrap_or(READ_TIMEOUT),
+        );
+        run_with_ledgers(&session, global, timeout, async |ledgers| {
+            let (ledger, explained) = ledgers.explain_rules(TransactionId(self.transaction)).await?;
+            let (status, runs) = (explained.status, [(explained.operations, explained.report)]);
+            let (detail, rings) = tokio::join!(
+                read_detail(&ledger.client, &status, timeout),
+                Rings::read(&ledger, timeout)
+            );
+            let (shard, (view, text)) = (rings?.shard_name(&ledger), describe_runs(&runs));
+            let json = with_fields(to_json(view), [("transaction", status_json(&status))]);
+            let place = String::from_iter(shard.iter().map(|name| format!("  on {name}")));
+            let text = format!("{}{place}\n{text}", outcome_text(&status, detail, None, &[]));
+            output.data(&with_shard(json, shard.as_deref()), text)
+        })
+    }
+}
+
+/// Describes the evaluation of some operations on each of their ledgers. Steps and budgets are added up.
+fn describe_runs(runs: &[(Vec<Operation>, DryRun)]) -> (VerdictView<'_>, String) {
+    let reports = || runs.iter().map(|(_, report)| report);
+    let (mut reads, mut listed) = (Vec::new(), Vec::new());
+    for read in reports().flat_map(|report| &report.reads) {
+        let key = if read.is_sharded {
+            plain_key(&read.key)
+        } else {
+            &read.key
+        };
+        let (namespace, present) = (read.namespace.as_str(), read.is_present);
+        let state = if present { "present" } else { "absent" };
+        listed.push(format!("{namespace} {} {state}", describe::quoted(key)));
+        reads.push(ReadView {
+            namespace,
+            key: key.into(),
+            present,
+        });
+    }
+    let refused = runs
+        .iter()
+        .find_map(|(operations, report)| Some((operations, report.refusal.as_ref()?)));
+    let refusal = refused.map(|(_, refusal)| refusal);
+    let parts = refusal.into_iter().flat_map(|refusal| &refusal.parts);
+    let view = VerdictView {
+        verdict: refusal.map_or("pass", |_| "refused"),
+        detail: refusal.map(|refusal| refusal.detail).map(Detail::code),
+        rule: refusal.map(RuleRefusal::from),
+        error: refusal.and_then(|refusal| refusal.error.as_deref()),
+        parts: parts
+            .map(|(expression, value)| PartView { expression, value })
+            .collect(),
+        reads,
+        steps: reports().map(|report| report.steps).sum::<u64>().to_string(),
+        budget: reports().map(|report| report.budget).sum::<u64>().to_string(),
+    };
+    let verdict = refused.map_or_else(
+        || "pass".to_owned(),
+        |(operations, refusal)| {
+            let operation = describe::suffix(refusal.operation.try_into().ok(), operations);
+            format!("refused by {}{operation}", RuleRefusal::from(refusal))
+        },
+    );
+    let reads = if listed.is_empty() {
+        "none".to_owned()
+    } else {
+        listed.join("\n         ")
+    };
+    let (steps, budget, parts) = (&view.steps, &view.budget, refusal.map(part_lines).unwrap_or_default());
+    let text = format!("verdict  {verdict}\nreads    {reads}\nsteps    {steps} of {budget}{parts}");
+    (view, text)
+}
+
+/// The error of a refusing rule and the values of its parts, each on an indented line after a line feed.
+pub(super) fn part_lines(refusal: &Refusal) -> String {
+    let parts = refusal
+        .parts
+        .iter()
+        .map(|(source, value)| format!("{source}  =>  {value}"));
+    let lines = refusal.error.iter().map(|error| format!("error: {error}")).chain(parts);
+    let one_line = |text: &str| printable(&Vec::from_iter(text.lines().map(str::trim)).join(" "));
+    lines.map(|line| format!("\n  {}", one_line(&line))).collect()
+}
