@@ -23,13 +23,16 @@ import contextlib
 import functools
 import hashlib
 import itertools
+import json
+import operator
 import re
 import sys
 import time
 import tomllib
-from collections import namedtuple
-from collections.abc import Iterator
+from collections import ChainMap, namedtuple
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from datetime import datetime, timezone
+from decimal import Decimal
 from types import SimpleNamespace
 from typing import Any
 
@@ -894,7 +897,7 @@ class Journal:
 
 # --- Sections 21 and 25: protocol levels, policies and assets -------------------------------------------------------
 
-HIGHEST_LEVEL = 4
+HIGHEST_LEVEL = 5
 SYSTEM_NAMESPACE = "quipu.system"
 MAX_AMOUNT = 10**38 - 1
 COMPANION_SUFFIXES = {"owned": ".owner", "assets": ".balance"}
@@ -1020,9 +1023,20 @@ def acts_for(sender: Any, owner: tuple[str, str]) -> bool:
 class PendingWrites:
     """The state as one transaction sees it. Its writes stay in `changes` until the whole transaction has succeeded."""
 
-    def __init__(self, entries: dict[tuple[str, bytes], Any], version: tuple[int, int]) -> None:
-        self.entries, self.version = entries, version
+    def __init__(
+        self, entries: dict[tuple[str, bytes], Any], version: tuple[int, int], declaring: Sequence[Any] = ()
+    ) -> None:
+        self.entries, self.version, self.declaring = entries, version, declaring
         self.changes: dict[tuple[str, bytes], Any] = {}
+
+    @functools.cached_property
+    def declared(self) -> set[tuple[str, bytes]]:
+        """Section 26: the namespace and the key of everything that the transaction's rules may read."""
+        return {(each.namespace, each.key) for _, each in self.declaring}
+
+    @functools.cached_property
+    def budget(self) -> "Budget":
+        return Budget(1000 + 4 * sum(len(each.key) + len(getattr(each, "value", b"")) for _, each in self.declaring))
 
     def entry(self, name: str, key: bytes) -> Any:
         """The value and the version of `key` in the namespace `name`, or None if the key is absent."""
@@ -1377,7 +1391,7 @@ class GovernedState(State):
 
     def apply_with_rules(self, body: Any, version: tuple[int, int], in_force: Block) -> Any:
         """Applies all operations together with their computed records, or none of them. Returns the outcome."""
-        pending = PendingWrites(self.entries, version)
+        pending = PendingWrites(self.entries, version, body.operations)
         for number, (name, operation) in enumerate(body.operations):
             try:
                 if not self.apply_operation(name, operation, body, in_force, pending):
@@ -1684,7 +1698,7 @@ class Chain:
         self.headers = []  # encoded, for certificates to come
         self.memberships = {}  # the membership blocks by height
         self.frontier = NO_BLOCKS
-        self.state = LinkedState(zero.header.version)
+        self.state = RuledState(zero.header.version)
         self.unconfirmed = []  # `BlockResults` that no header has committed to yet, from the upgrade on
         self.executed = {}  # quadruples by height, from the last one on that a header has named
         self.certificate = None  # the one of the highest block
@@ -2128,6 +2142,8 @@ ShardRecord = structure(
 )
 Batch = at_most(1024, structure(key=blob, value=blob))
 
+RuleList = at_most(64, structure(name=text, prefix=blob, on=u8, check=text, message=text))
+
 SystemRequest = structure(
     network=hash32,
     sequence=u64,
@@ -2140,10 +2156,13 @@ SystemRequest = structure(
         shard=structure(namespace=namespace, ring=Ring, serving=BucketSet),
         set_ring=structure(namespace=namespace, ring=Ring),
         allow_controls=structure(namespace=namespace),
+        set_rules=structure(namespace=namespace, rules=RuleList),
     ),
 )
 ApprovedSystemRequest = structure(request=SystemRequest, approvals=approvals)
-SYSTEM_ACTION_LEVELS = {"link": 2, "unlink": 2, "end_intent": 2, "shard": 3, "set_ring": 3, "allow_controls": 4}
+SYSTEM_ACTION_LEVELS = {
+    "link": 2, "unlink": 2, "end_intent": 2, "shard": 3, "set_ring": 3, "allow_controls": 4, "set_rules": 5
+}
 
 SystemStep = enum(
     advance=structure(link=LedgerLink, header=Attested),
@@ -2294,10 +2313,14 @@ def tag_of(key: bytes) -> bytes:
     return tag if end else b""
 
 
+def bucket_of(key: bytes) -> int:
+    return int.from_bytes(H("bucket", tag_of(key) or key)[:2], "big") >> 4
+
+
 def bucket_of_stored(stored: bytes) -> int | None:
     """The bucket of a stored key, or None if `stored` is not a stored key."""
     bucket, key = int.from_bytes(stored[:2], "big"), stored[2:]
-    return bucket if key and bucket == int.from_bytes(H("bucket", tag_of(key) or key)[:2], "big") >> 4 else None
+    return bucket if key and bucket == bucket_of(key) else None
 
 
 def is_batch_within(batch: list[Any], buckets: list[int]) -> bool:
@@ -2511,6 +2534,9 @@ class SystemRules:
             self.check_ring(content.ring)
         elif action == "allow_controls":
             ensure(self.state.policies.get(content.namespace) == "assets", "not_assets")
+        elif action == "set_rules":
+            check_not_reserved(content.namespace)
+            compile_rules(content.rules)
 
     @staticmethod
     def request_effects(action: str, content: Any) -> list[Any]:
@@ -2526,6 +2552,8 @@ class SystemRules:
             return []
         if action == "allow_controls":
             return [system_put(system_key("controls", content.namespace), b"")]
+        if action == "set_rules":
+            return [system_put(system_key("rules", content.namespace), encode(RuleList, content.rules))]
         effects = [system_put(system_key("ring", content.namespace), encode(Ring, content.ring))]
         if action == "shard":
             record = encode(ShardRecord, (content.serving, 0, None, []))
@@ -2657,7 +2685,7 @@ class SystemRules:
                 ensure(not others or any(self.may_lock(party, *place) for party in parties), "no_consent")
                 ensure(not others or state.level < 4 or self.is_lockable(intent, *place), "no_consent")
                 state.check_unlocked(*place)
-        discarded = PendingWrites(state.entries, self.version)
+        discarded = PendingWrites(state.entries, self.version, operations_on(intent, self.here))
         for leg in legs:
             body = self.body._replace(sender=leg.signer, operations=leg.operations)
             for name, operation in leg.operations:
@@ -2802,6 +2830,769 @@ class SystemRules:
             starts = [bucket.to_bytes(2, "big") for bucket in buckets]
             locks = [system_key("lock", name, start, "") for start in starts]
             ensure(not (state.had_prefix(name, *starts) or state.had_prefix(SYSTEM_NAMESPACE, *locks)), "not_empty")
+
+
+# --- Section 27: the values of the rule language --------------------------------------------------------------------
+
+
+class CompileError(Exception):
+    """A check does not compile."""
+
+
+class EvaluationError(Exception):
+    """An error of the rule language, which `&&`, `||`, `all` and `exists` can absorb."""
+
+
+def compiles_if(condition: object) -> None:
+    if not condition:
+        raise CompileError
+
+
+def evaluates_if(condition: object) -> None:
+    if not condition:
+        raise EvaluationError
+
+
+class CelString(bytes):
+    """A string as UTF-8, in which its weight and its order are defined."""
+
+
+class CelList(list[Any]):
+    """A list. It stores its weight, since a comparison of a few steps may ask for that of a large value."""
+
+    def __init__(self, elements: Iterable[Any]) -> None:
+        super().__init__(elements)
+        self.weight, self.depth = measure(self)
+
+
+class CelMap(dict[Any, tuple[Any, Any]]):
+    """A map. It holds each (key, value) under `lookup_key(key)`, in key order."""
+
+    def __init__(self, entries: list[tuple[Any, Any]]) -> None:
+        evaluates_if(all(type(key) in (bool, int, CelString) for key, _ in entries))
+        super().__init__(sorted({lookup_key(key): (key, value) for key, value in entries}.items()))
+        evaluates_if(len(self) == len(entries))
+        self.weight, self.depth = measure([part for entry in entries for part in entry])
+
+
+CEL_TYPES = {
+    "null_type": type(None), "bool": bool, "int": int, "decimal": Decimal, "string": CelString, "bytes": bytes,
+    "list": CelList, "map": CelMap, "type": type,
+}
+# Two values have an order if their types have the same rank. The ranks also give the key order.
+CEL_RANKS = {bool: 0, int: 1, Decimal: 1, CelString: 2, bytes: 3}
+
+
+def weight_of(value: Any) -> int:
+    return 1 + len(value) // 16 if isinstance(value, bytes) else getattr(value, "weight", 1)
+
+
+def measure(contents: list[Any]) -> tuple[int, int]:
+    """The weight and the depth of a list or map with these contents."""
+    return 1 + sum(map(weight_of, contents)), 1 + max((getattr(each, "depth", 0) for each in contents), default=0)
+
+
+def lookup_key(value: Any) -> Any:
+    """A key for a `dict` that keeps `true` and 1 apart. None for a value of a type without an order."""
+    return (CEL_RANKS[type(value)], value) if type(value) in CEL_RANKS else None
+
+
+def typed(value: Any, *types: type) -> Any:
+    """Returns `value` if it has exactly one of the types, and is an evaluation error otherwise."""
+    evaluates_if(type(value) in types)
+    return value
+
+
+def are_equal(a: Any, b: Any) -> bool:
+    if type(a) is type(b) is CelList:
+        return len(a) == len(b) and all(map(are_equal, a, b))
+    if type(a) is type(b) is CelMap:
+        return a.keys() == b.keys() and all(are_equal(a[key][1], b[key][1]) for key in a)
+    return bool(lookup_key(a) == lookup_key(b)) if type(a) in CEL_RANKS else a is b
+
+
+def checked_int(number: int) -> int:
+    evaluates_if(-(2**63) <= number < 2**63)
+    return number
+
+
+def make_decimal(coefficient: int, exponent: int = 0) -> Decimal:
+    """`Decimal` only stores and compares here, which is exact. Its arithmetic would round."""
+    evaluates_if(abs(coefficient) < 10**38)
+    if coefficient == 0:
+        return Decimal(0)
+    while coefficient % 10 == 0:
+        coefficient, exponent = coefficient // 10, exponent + 1
+    evaluates_if(abs(exponent) <= 400)
+    return Decimal(f"{coefficient}e{exponent}")
+
+
+def decimal_parts(number: Any) -> tuple[int, int]:
+    """The coefficient and the exponent of a decimal or an int."""
+    sign, digits, exponent = (make_decimal(number) if type(number) is int else typed(number, Decimal)).as_tuple()
+    return int("-" * sign + "".join(map(str, digits))), int(exponent)
+
+
+def calculate(symbol: str, a: Any, b: Any) -> Any:
+    """Applies one of `+ - * / %` to two numbers."""
+    if symbol in "/%":
+        evaluates_if(type(a) is type(b) is int and b != 0)
+        quotient = checked_int(abs(a) // abs(b) * (1 if (a < 0) == (b < 0) else -1))
+        return quotient if symbol == "/" else a - quotient * b
+    apply = {"+": operator.add, "-": operator.sub, "*": operator.mul}[symbol]
+    if type(a) is type(b) is int:
+        return checked_int(apply(a, b))
+    (a, a_exponent), (b, b_exponent) = decimal_parts(a), decimal_parts(b)
+    if symbol == "*":
+        return make_decimal(a * b, a_exponent + b_exponent)
+    exponent = min(a_exponent, b_exponent)
+    a, b = a * 10 ** (a_exponent - exponent), b * 10 ** (b_exponent - exponent)
+    evaluates_if(max(abs(a), abs(b)) < 10**38)
+    return make_decimal(apply(a, b), exponent)
+
+
+def matched_groups(pattern: str, string: str) -> tuple[str, ...]:
+    """The groups of a match of the whole string. No match is an evaluation error."""
+    if found := re.fullmatch(pattern, string, re.ASCII):
+        return found.groups("")
+    raise EvaluationError
+
+
+def read_long_int(string: str) -> int:
+    """Reads a signed integer of any length, unlike `int`. It keeps 21 digits, which are enough to exceed 64 bits."""
+    sign, digits = matched_groups(r"([+-]?)(\d+)", string)
+    return int(sign + "0" + digits.lstrip("0")[:21])
+
+
+def read_decimal(string: str) -> Decimal:
+    sign, whole, fraction, exponent = matched_groups(r"(-?)(0|[1-9]\d*)(?:\.(\d+))?(?:[eE]([+-]?\d+))?", string)
+    digits = (whole + fraction).rstrip("0")
+    coefficient = int(sign + "0" + digits.lstrip("0")[:39])
+    return make_decimal(coefficient, read_long_int(exponent or "0") + len(whole) - len(digits))
+
+
+def cel_value(value: Any) -> Any:
+    """Converts the Python strings, lists and dictionaries in `value`."""
+    if type(value) is dict:
+        return cel_map(value.items())
+    if type(value) is list:
+        return CelList(map(cel_value, value))
+    return CelString(value.encode()) if type(value) is str else value
+
+
+def cel_map(entries: Iterable[tuple[str, Any]]) -> CelMap:
+    return CelMap([(cel_value(name), cel_value(value)) for name, value in entries])
+
+
+def read_json(data: bytes) -> Any:
+    """The value of a JSON text, or None if it is invalid, as `null` itself is."""
+
+    def read_int(string: str) -> int | Decimal:
+        return number if -(2**63) <= (number := read_long_int(string)) < 2**63 else read_decimal(string)
+
+    # `read_decimal` refuses the constants NaN and Infinity, and `cel_value` cannot encode a lone surrogate.
+    decoder = json.JSONDecoder(
+        object_pairs_hook=cel_map, parse_int=read_int, parse_float=read_decimal, parse_constant=read_decimal
+    )
+    try:
+        value = cel_value(decoder.decode(data.decode()))
+    except (EvaluationError, RecursionError, ValueError):
+        return None
+    return value if getattr(value, "depth", 0) <= 32 else None
+
+
+def to_int(value: Any) -> int:
+    return checked_int(read_long_int(value.decode()) if type(value) is CelString else int(typed(value, int, Decimal)))
+
+
+def to_decimal(value: Any) -> Decimal:
+    return read_decimal(value.decode()) if type(value) is CelString else make_decimal(*decimal_parts(value))
+
+
+def to_string(value: Any) -> CelString:
+    if isinstance(value, bytes):
+        evaluates_if(value.decode(errors="ignore").encode() == value)
+        return CelString(value)
+    return CelString((f"{value:f}" if type(value) is Decimal else str(typed(value, bool, int)).lower()).encode())
+
+
+def to_bool(value: Any) -> bool:
+    if type(value) is bool:
+        return value
+    return matched_groups("(1|t|true|True|TRUE)|0|f|false|False|FALSE", typed(value, CelString).decode()) != ("",)
+
+
+def unix_ms(value: Any) -> int:
+    clock = r"([01]\d|2[0-3]):([0-5]\d)"
+    form = rf"(\d\d\d\d)-(\d\d)-(\d\d)(?:T{clock}:([0-5]\d)(?:\.(\d{{1,9}}))?(?:Z|([+-]){clock}))?"
+    *written, fraction, sign, hours, minutes = matched_groups(form, typed(value, CelString).decode())
+    year, month, day, hour, minute, second = (int("0" + field) for field in written)
+    try:
+        days = (datetime(year, month, day) - datetime(1970, 1, 1)).days
+    except ValueError:
+        raise EvaluationError from None
+    hour, minute = hour - int(sign + "0" + hours), minute - int(sign + "0" + minutes)
+    return (((days * 24 + hour) * 60 + minute) * 60 + second) * 1000 + int((fraction + "000")[:3])
+
+
+# --- Section 27: patterns -------------------------------------------------------------------------------------------
+
+# Each range of characters is a string of its first and its last one.
+PATTERN_SETS = {r"\d": ["09"], r"\w": ["09", "AZ", "az", "__"], r"\s": ["\t\n", "\f\r", "  "]}
+PATTERN_ESCAPED = r"\\[!-/:-@\[-`{-~]"
+PATTERN_SINGLE = rf"({PATTERN_ESCAPED}|[^\\\[\]{{}}-])"
+PATTERN_COUNT = "(0|[1-9][0-9]{0,2})"
+
+
+class CelPattern:
+    """The pattern of a `matches`. It simulates Thompson's automaton, because `re` can take exponential time.
+
+    An atom is an anchor, a class as (is negated, ranges), or a group as a list of branches. A branch is a list of
+    (atom, least count, greatest count or None)."""
+
+    def __init__(self, source: str) -> None:
+        self.source, self.at = source, 0
+        self.branches, self.size = self.read_group(0)
+        compiles_if(self.at == len(source) and self.size <= 1024)
+
+    def take(self, form: str) -> Any:
+        found = re.compile(form).match(self.source, self.at)
+        self.at = found.end() if found else self.at
+        return found
+
+    def read_group(self, depth: int) -> tuple[list[Any], int]:
+        """Reads up to a `)` or the end. Returns the branches and their size."""
+        compiles_if(depth <= 32)
+        branches: list[Any] = [[]]
+        total = 0
+        while not self.take(r"(?=\))|\Z"):
+            size = 1
+            if self.take(r"\|"):
+                branches.append([])
+            elif anchor := self.take("[$^]"):
+                branches[-1].append((anchor[0], 1, 1))
+            else:
+                atom, size = self.read_atom(depth)
+                least, most, size = self.read_repeat(size)
+                branches[-1].append((atom, least, most))
+            total += size
+        return branches, total
+
+    def read_atom(self, depth: int) -> tuple[Any, int]:
+        if self.take(r"\("):
+            branches, size = self.read_group(depth + 1)
+            compiles_if(self.take(r"\)"))
+            return branches, size + 1
+        if opening := self.take(r"\[\^?"):
+            items = [self.read_item(hyphen="-")]
+            while not self.take(r"\]"):
+                items.append(self.read_item(hyphen=r"-(?=\])"))
+            return (opening[0] == "[^", [span for item in items for span in item]), len(items)
+        found = self.take(rf"\\[dws]|{PATTERN_ESCAPED}|[^\\\]{{}}*+?]")
+        compiles_if(found)
+        return (True, ["\n\n"]) if found[0] == "." else (False, PATTERN_SETS.get(found[0], [found[0][-1] * 2])), 1
+
+    def read_item(self, hyphen: str) -> list[str]:
+        """Reads an item of a class. `hyphen` matches a `-` that may stand for itself here."""
+        if found := self.take(rf"\\[dws]|{hyphen}"):
+            return PATTERN_SETS.get(found[0], ["--"])
+        found = self.take(f"{PATTERN_SINGLE}(?:-{PATTERN_SINGLE})?")
+        compiles_if(found and found[1][-1] <= found[0][-1])
+        return [found[1][-1] + found[0][-1]]
+
+    def read_repeat(self, size: int) -> tuple[int, int | None, int]:
+        """Returns the least and the greatest count of an atom of this size, and its size with the repeat."""
+        if found := self.take("[*+?]"):
+            return int(found[0] == "+"), 1 if found[0] == "?" else None, size + 1
+        if found := self.take(rf"\{{{PATTERN_COUNT}(,{PATTERN_COUNT}?)?\}}"):
+            least, greatest = int(found[1]), int(found[3] or found[1])
+            compiles_if(least <= greatest <= 256)
+            return least, None if found[2] == "," else greatest, (size + 1) * max(1, greatest)
+        return 1, 1, size
+
+    def automaton(self) -> list[tuple[Any, list[int]]]:
+        """Each state's class, anchor or None, and its successors. The last state is the start, and state 0 accepts."""
+        states: list[tuple[Any, list[int]]] = [(None, [])]
+
+        def state(test: Any, successors: list[int]) -> int:
+            states.append((test, successors))
+            return len(states) - 1
+
+        def prepend(atom: Any, rest: int) -> int:
+            if type(atom) is list:
+                return state(None, [functools.reduce(repeat, reversed(branch), rest) for branch in atom])
+            return state(atom, [rest])
+
+        def repeat(rest: int, piece: Any) -> int:
+            atom, least, most = piece
+            for copy in range(max(1, least) if most is None else most):
+                exits = [rest]
+                start = prepend(atom, state(None, exits))
+                if most is None and copy == 0:
+                    exits.append(start)
+                rest = start if copy < least else state(None, [start, rest])
+            return rest
+
+        prepend(self.branches, 0)
+        return states
+
+    def is_found_in(self, string: str) -> bool:
+        states = self.automaton()
+        advanced: list[int] = []
+        for at in range(len(string) + 1):
+            pending, advanced, reached = [len(states) - 1, *advanced], [], set()
+            while pending:
+                if (index := pending.pop()) in reached:
+                    continue
+                reached.add(index)
+                test, successors = states[index]
+                if type(test) is tuple:
+                    if at < len(string) and any(first <= string[at] <= last for first, last in test[1]) != test[0]:
+                        advanced += successors
+                elif test is None or at == (0 if test == "^" else len(string)):
+                    pending += successors
+            if 0 in reached:
+                return True
+        return False
+
+
+# --- Section 27: syntax ---------------------------------------------------------------------------------------------
+
+CEL_TOKEN = re.compile(
+    r"[ \t\n\f\r]+|//[^\n]*"
+    r"""|(?P<text>(?P<bytes>[bB])?(?P<raw>[rR])?(?P<quote>(?>'{3}|"{3}|'|"))"""
+    r"(?P<quoted>(?(raw).|(?:\\.|[^\\]))*?)(?P=quote))"
+    r"|(?P<int>0x[0-9a-fA-F]+|\d+)"
+    r"|(?P<symbol>(?:true|false|null|in)\b|[<>=!]=|&&|\|\||[-()\[\]{}.,:?+*/%!<>])"
+    r"|(?P<word>\w+)"
+    r"|(?P<invalid>.)",
+    re.ASCII | re.DOTALL,
+)
+CEL_ESCAPE = re.compile(rb"""\\([abfnrtv\\?"'`]|[0-3][0-7]{2}|[xX][0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8})?""")
+CEL_CONSTANTS = {"true": True, "false": False, "null": None}
+CEL_RESERVED = set(
+    "as break const continue double else for function if import let loop namespace package return uint var void "
+    "while".split()
+)
+CEL_PRECEDENCE = {
+    symbol: level
+    for level, symbols in enumerate(["||", "&&", "== != < <= > >= in", "+ -", "* / %"])
+    for symbol in symbols.split()
+}
+CEL_MACROS = "all", "exists", "exists_one", "filter", "map"
+# The number of operands of each call without a receiver, and with one, which counts.
+CEL_FUNCTIONS = {
+    "has": 1, "type": 1, "dyn": 1, "size": 1, "int": 1, "decimal": 1, "string": 1, "bytes": 1, "bool": 1, "unix_ms": 1,
+    "matches": 2, "get": 2, "raw": 2,
+}
+CEL_METHODS = {"size": 1, "contains": 2, "startsWith": 2, "endsWith": 2, "split": 2, "matches": 2}
+
+# `kind` is an operator, the name of a call, or a word such as "literal". `content` is a literal's value, the name of a
+# field or a variable, or a pattern.
+Expression = namedtuple("Expression", "kind operands content depth")
+
+
+def text_literal(token: re.Match[str]) -> bytes:
+    def unescape(found: re.Match[bytes]) -> bytes:
+        compiles_if(escape := found[1])
+        if len(escape) == 1:
+            return escape.translate(bytes.maketrans(b"abfnrtv", b"\a\b\f\n\r\t\v"))
+        code = int(escape, 8) if escape.isdigit() else int(escape[1:], 16)
+        compiles_if(len(escape) == 3 if token["bytes"] else code < 0xD800 or 0xE000 <= code <= 0x10FFFF)
+        return bytes([code]) if token["bytes"] else chr(code).encode()
+
+    quoted = token["quoted"].encode()
+    compiles_if(len(token["quote"]) == 3 or not re.search(b"[\n\r]", quoted))
+    return (bytes if token["bytes"] else CelString)(quoted if token["raw"] else CEL_ESCAPE.sub(unescape, quoted))
+
+
+def make_node(kind: str, operands: list[Expression], content: Any = None) -> Expression:
+    return Expression(kind, operands, content, 1 + max((operand.depth for operand in operands), default=0))
+
+
+class CelParser:
+    """A recursive descent parser. A token's kind is its text for punctuation and keywords, and otherwise its group."""
+
+    def __init__(self, source: str, variables: Container[str]) -> None:
+        self.tokens = [token for token in CEL_TOKEN.finditer(source) if token.lastgroup]
+        self.kinds = [token["symbol"] or str(token.lastgroup) for token in self.tokens] + ["end"]
+        self.at, self.nesting, self.variables = 0, 0, variables
+        self.macro_variables: list[str] = []
+
+    def is_next(self, *kinds: str) -> bool:
+        return tuple(self.kinds[self.at : self.at + len(kinds)]) == kinds
+
+    def take(self, kind: str) -> Any:
+        """Consumes and returns the next token if it is of this kind."""
+        if not self.is_next(kind):
+            return None
+        self.at += 1
+        return self.tokens[self.at - 1]
+
+    def need(self, kind: str) -> str:
+        compiles_if(self.is_next(kind))
+        return str(self.take(kind)[0])
+
+    def expression(self) -> Expression:
+        self.nesting += 1
+        compiles_if(self.nesting <= 64)
+        node = self.binary(0)
+        if self.take("?"):
+            chosen = self.binary(0)
+            self.need(":")
+            node = make_node("?", [node, chosen, self.expression()])
+        self.nesting -= 1
+        return node
+
+    def binary(self, level: int) -> Expression:
+        node = self.unary()
+        while CEL_PRECEDENCE.get(symbol := self.kinds[self.at], -1) >= level:
+            node = make_node(self.need(symbol), [node, self.binary(CEL_PRECEDENCE[symbol] + 1)])
+        return node
+
+    def unary(self) -> Expression:
+        symbol, count = "!" if self.is_next("!") else "-", 0
+        while not self.is_next("-", "int") and self.take(symbol):
+            count += 1
+        node = self.member()
+        for _ in range(count):
+            node = make_node("!" if symbol == "!" else "negate", [node])
+        return node
+
+    def member(self) -> Expression:
+        node = self.primary()
+        while True:
+            if self.take("["):
+                node = make_node("index", [node, self.expression()])
+                self.need("]")
+            elif self.take("."):
+                name = self.need("word")
+                node = self.call(name, [node]) if self.take("(") else make_node("select", [node], cel_value(name))
+            else:
+                return node
+
+    def primary(self) -> Expression:
+        if self.take("("):
+            node = self.expression()
+            self.need(")")
+            return node._replace(depth=node.depth + 1)
+        if self.take("["):
+            return make_node("[]", self.contents("]"))
+        if self.take("{"):
+            return make_node("{}", self.contents("}"))
+        if token := self.take("word"):
+            return self.call(token[0], []) if self.take("(") else self.name(token[0])
+        if token := self.take("text"):
+            return make_node("literal", [], text_literal(token))
+        if (kind := self.kinds[self.at]) in CEL_CONSTANTS:
+            return make_node("literal", [], CEL_CONSTANTS[self.need(kind)])
+        digits = ("-" if self.take("-") else "") + self.need("int")
+        number = int(digits, 16 if "x" in digits else 10)
+        compiles_if(-(2**63) <= number < 2**63)
+        return make_node("literal", [], number)
+
+    def contents(self, closing: str) -> list[Expression]:
+        """Reads arguments, elements, or alternating keys and values, and the closing bracket."""
+        nodes = []
+        while not self.take(closing):
+            nodes.append(self.expression())
+            if closing == "}":
+                self.need(":")
+                nodes.append(self.expression())
+            compiles_if(self.is_next(closing) or (self.take(",") and not self.is_next(")")))
+        return nodes
+
+    def name(self, name: str) -> Expression:
+        compiles_if(name not in CEL_RESERVED)
+        if name in self.macro_variables or name in self.variables:
+            return make_node("name", [], name)
+        compiles_if(name in CEL_TYPES)
+        return make_node("literal", [], CEL_TYPES[name])
+
+    def call(self, name: str, receiver: list[Expression]) -> Expression:
+        if receiver and name in CEL_MACROS:
+            self.macro_variables.append(self.need("word"))
+            self.need(",")
+            body, variable = self.contents(")"), self.macro_variables.pop()
+            compiles_if(len(body) == 1 and variable not in CEL_RESERVED)
+            return make_node(name, receiver + body, variable)
+        node = make_node(name, receiver + self.contents(")"))
+        compiles_if((CEL_METHODS if receiver else CEL_FUNCTIONS).get(name) == len(node.operands))
+        last = node.operands[-1]
+        if name == "has":
+            compiles_if(last.kind == "select")
+            return node._replace(operands=last.operands, content=last.content)
+        if name == "matches":
+            compiles_if(last.kind == "literal" and type(last.content) is CelString)
+            return node._replace(content=CelPattern(last.content.decode()))
+        return node
+
+
+def compile_check(source: str, variables: Container[str]) -> Expression:
+    compiles_if(len(source.encode()) <= 4096)
+    parser = CelParser(source, variables)
+    root = parser.expression()
+    compiles_if(parser.is_next("end") and root.depth <= 64)
+    return root
+
+
+# --- Section 27: evaluation -----------------------------------------------------------------------------------------
+
+CEL_ORDERS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+# The nodes that charge their operands' weights, and nothing else.
+CEL_PLAIN_CALLS: dict[str, Callable[..., Any]] = {
+    "in": lambda a, b: lookup_key(a) in b if type(b) is CelMap else any(are_equal(a, x) for x in typed(b, CelList)),
+    "size": lambda a: len(a.decode() if type(a) is CelString else typed(a, bytes, CelList, CelMap)),
+    "contains": lambda a, b: typed(b, CelString) in typed(a, CelString),
+    "startsWith": lambda a, b: typed(a, CelString).startswith(typed(b, CelString)),
+    "endsWith": lambda a, b: typed(a, CelString).endswith(typed(b, CelString)),
+    "bytes": lambda a: bytes(typed(a, bytes, CelString)),
+    "int": to_int,
+    "decimal": to_decimal,
+    "bool": to_bool,
+    "unix_ms": unix_ms,
+}
+
+
+class Budget:
+    """The steps that the rules of one transaction may use."""
+
+    def __init__(self, limit: int) -> None:
+        self.limit, self.used = limit, 0
+
+    def charge(self, steps: int) -> None:
+        self.used += steps
+        ensure(self.used <= self.limit, "rule_failed")
+
+
+def element_of(collection: Any, index: Any) -> Any:
+    if type(collection) is CelList:
+        evaluates_if(0 <= typed(index, int, Decimal) < len(collection) and index == int(index))
+        return collection[int(index)]
+    evaluates_if(lookup_key(index) in typed(collection, CelMap))
+    return collection[lookup_key(index)][1]
+
+
+class CelEvaluator:
+    """Evaluates compiled checks. An exhausted budget and an undeclared read raise `Refusal`, which nothing absorbs.
+
+    `inputs` has the methods `variable` and `read` of `RuleInputs`."""
+
+    def __init__(self, inputs: Any, budget: Budget) -> None:
+        self.inputs, self.charge = inputs, budget.charge
+
+    def evaluate(self, node: Expression, scope: dict[str, Any]) -> Any:
+        """`scope` has the variables of the enclosing macros."""
+        kind, operands, content, _ = node
+        self.charge(1)
+        if kind == "literal":
+            return content
+        if kind == "name":
+            return scope[content] if content in scope else self.inputs.variable(content)
+        if kind == "?":
+            return self.evaluate(operands[1 if typed(self.evaluate(operands[0], scope), bool) else 2], scope)
+        if kind in ("&&", "||"):
+            return self.decide(kind == "||", ((operand, scope) for operand in operands))
+        if kind in CEL_MACROS:
+            return self.run_macro(node, scope)
+        values = [self.evaluate(operand, scope) for operand in operands]
+        if kind == "[]":
+            return self.build(values)
+        if kind == "{}":
+            self.build(values)  # A map has the weight and the depth of the list of its keys and values.
+            return CelMap(list(zip(values[::2], values[1::2], strict=True)))
+        return self.apply(kind, content, values)
+
+    def decide(self, deciding: bool, operands: Iterable[tuple[Expression, dict[str, Any]]]) -> bool:
+        has_failed = False
+        for node, scope in operands:
+            try:
+                if typed(self.evaluate(node, scope), bool) == deciding:
+                    return deciding
+            except EvaluationError:
+                has_failed = True
+        evaluates_if(not has_failed)
+        return not deciding
+
+    def run_macro(self, node: Expression, scope: dict[str, Any]) -> Any:
+        kind, (receiver, body), variable, _ = node
+        source = self.evaluate(receiver, scope)
+        elements = (key for key, _ in source.values()) if type(source) is CelMap else typed(source, CelList)
+        scopes = (scope | {variable: element} for element in elements)
+        if kind in ("all", "exists"):
+            return self.decide(kind == "exists", ((body, inner) for inner in scopes))
+        if kind == "map":
+            return self.build(self.evaluate(body, inner) for inner in scopes)
+        chosen = [inner[variable] for inner in scopes if typed(self.evaluate(body, inner), bool)]
+        return self.build(chosen) if kind == "filter" else len(chosen) == 1
+
+    def build(self, elements: Iterable[Any]) -> CelList:
+        built = CelList(elements)
+        self.charge(built.weight)
+        evaluates_if(built.depth <= 64)
+        return built
+
+    def apply(self, kind: str, content: Any, values: list[Any]) -> Any:
+        """Steps 3 and 4 for a node with one or two operands."""
+        a, b = values[0], values[-1]
+        match kind:
+            case "select" | "has":
+                self.charge(len(content) // 16)
+                return lookup_key(content) in typed(a, CelMap) if kind == "has" else element_of(a, content)
+            case "index":
+                self.charge(weight_of(b))
+                return element_of(a, b)
+            case "!":
+                return not typed(a, bool)
+            case "negate":
+                return calculate("*", a, -1)
+            case "-" | "*" | "/" | "%":
+                return calculate(kind, a, b)
+            case "type" | "dyn":
+                return type(a) if kind == "type" else a
+            case "matches":
+                self.charge(max(4, content.size) * (len(typed(a, CelString)) + 1) // 8)
+                return content.is_found_in(a.decode())
+            case "==" | "!=" | "<" | "<=" | ">" | ">=":
+                self.charge(min(weight_of(a), weight_of(b)))
+                if kind not in CEL_ORDERS:
+                    return are_equal(a, b) == (kind == "==")
+                evaluates_if(type(a) in CEL_RANKS and CEL_RANKS[type(a)] == CEL_RANKS.get(type(b)))
+                return CEL_ORDERS[kind](a, b)
+        self.charge(sum(map(weight_of, values)))
+        match kind:
+            case "+" if type(a) is type(b) is CelList:
+                return self.build(a + b)
+            case "+":
+                return type(a)(a + typed(b, type(a))) if isinstance(a, bytes) else calculate(kind, a, b)
+            case "split":
+                evaluates_if(typed(b, CelString))
+                return self.build(map(CelString, typed(a, CelString).split(b)))
+            case "string":
+                string = to_string(a)
+                self.charge(len(string) // 16 if type(a) is Decimal else 0)
+                return string
+            case "get" | "raw":
+                return self.inputs.read(typed(a, CelString).decode(), typed(b, CelString, bytes), kind == "get")
+        return CEL_PLAIN_CALLS[kind](*values)
+
+
+# --- Section 26: application rules ----------------------------------------------------------------------------------
+
+RULE_VARIABLES = "op", "key", "old", "old_raw", "new", "new_raw", "sender", "time"
+WRITE_KIND_BITS = {"create": 1, "update": 2, "delete": 4}
+
+
+def compile_rules(rules: list[Any]) -> list[Any]:
+    """The rules with each check compiled. Refuses a list that is not valid."""
+    ensure(len(encode(RuleList, rules)) <= 32_768 and len({rule.name for rule in rules}) == len(rules), "malformed")
+    for name, prefix, on, _, message in rules:
+        ensure(re.fullmatch("[a-z0-9_-]{1,64}", name) and 1 <= on <= 7, "malformed")
+        ensure(len(prefix) <= 1024 and len(message.encode()) <= 256, "malformed")
+    try:
+        return [rule._replace(check=compile_check(rule.check, RULE_VARIABLES)) for rule in rules]
+    except CompileError:
+        raise Refusal("malformed") from None
+
+
+def instruction_fields(asset: str, action: str, content: Any) -> dict[str, Any]:
+    """The variable `new` in an assets namespace."""
+
+    def account(of: Any) -> dict[str, Any]:
+        return {"owner": ":".join(of.owner), "label": of.label}
+
+    new: dict[str, Any] = {"asset": asset, "action": action.replace("_", "")}
+    if action in ("transfer", "hold", "post", "refund"):
+        payer, payee, amount = content if action == "transfer" else content.payment
+        new |= {"from": account(payer), "to": account(payee), "amount": make_decimal(amount)}
+    elif action in ("define", "take_over"):
+        new["account"] = account(content.issuer if action == "define" else content.to)
+    elif content:
+        new["account"] = account(content)
+    if action == "hold":
+        new["deadline"] = min(content.deadline, 2**63 - 1)
+    return new
+
+
+class RuleInputs:
+    """What the rules of one put or delete can see. Create it before the operation has any effect."""
+
+    def __init__(self, state: LinkedState, operation: Any, sender: Any, pending: PendingWrites) -> None:
+        self.sharded, self.pending = state.sharded, pending
+        self.entries = ChainMap(dict(pending.changes), state.entries)
+        self.place, self.new_raw = (operation.namespace, operation.key), getattr(operation, "value", None)
+        self.plain_key = operation.key[2:] if operation.namespace in state.sharded else operation.key
+        self.kind = "delete" if self.new_raw is None else "update" if self.entries.get(self.place) else "create"
+        self.uncharged_variables = {
+            "op": cel_value(self.kind),
+            "sender": cel_value({"member": sender.name, "organisation": sender.organisation, "roles": sender.roles}),
+            "time": min(state.header.time, 2**63 - 1),
+        }
+        # Both identify a stored value by its namespace and key, and the new value by None.
+        self.charged: set[tuple[str, bytes] | None] = set()
+        self.parsed: dict[tuple[str, bytes] | None, Any] = {}
+
+    def variable(self, name: str) -> Any:
+        if name in self.uncharged_variables:
+            return self.uncharged_variables[name]
+        if name == "key":
+            return to_string(self.plain_key)
+        return self.use(self.place if name.startswith("old") else None, as_json=not name.endswith("_raw"))
+
+    def read(self, name: str, key: bytes, as_json: bool) -> Any:
+        """Evaluates `get` or `raw`."""
+        place = name, bucket_of(key).to_bytes(2, "big") + key if name in self.sharded else key
+        ensure(key and place in self.pending.declared, "undeclared_read")
+        return self.use(place, as_json)
+
+    def use(self, place: tuple[str, bytes] | None, as_json: bool) -> Any:
+        data = self.new_raw if place is None else (entry := self.entries.get(place)) and entry[0]
+        if data is None:
+            return None
+        if place not in self.charged:
+            self.pending.budget.charge(len(data) // 16)
+            self.charged.add(place)
+        if not as_json:
+            return data
+        if place not in self.parsed:
+            self.pending.budget.charge(sum(map(data.count, b",:[{\\")) + len(data) // 8)
+            self.parsed[place] = read_json(data)
+        evaluates_if(self.parsed[place] is not None)
+        return self.parsed[place]
+
+
+class RuledState(LinkedState):
+    """A state with the application rules of level 5."""
+
+    def __init__(self, version: int) -> None:
+        super().__init__(version)
+        self.rules: dict[str, list[Any]] = {}  # The compiled lists of the current block, by namespace.
+
+    def execute(self, header: Any, transactions: list[Transaction], in_force: Block) -> list[Any]:
+        outcomes = super().execute(header, transactions, in_force)
+        for name, key in self.replaced:
+            if name == SYSTEM_NAMESPACE and key.startswith(b"rules/"):
+                self.rules[key.removeprefix(b"rules/").decode()] = compile_rules(self.record(RuleList, key.decode()))
+        return outcomes
+
+    def apply_rule(self, operation: Any, body: Any, in_force: Block, pending: PendingWrites) -> None:
+        """Checks a put or a delete by its namespace's policy, and then by its rule list."""
+        if not self.rules.get(operation.namespace):
+            return super().apply_rule(operation, body, in_force, pending)
+        inputs = RuleInputs(self, operation, in_force.members[body.sender], pending)
+        super().apply_rule(operation, body, in_force, pending)
+        if self.policies.get(operation.namespace) == "assets":
+            asset, (action, content) = decode(Instruction, operation.value)
+            if action in ("void", "freeze", "order"):
+                return
+            inputs.plain_key = decode(InstructionId, operation.key).id.encode()
+            inputs.uncharged_variables["new"] = cel_value(instruction_fields(asset, action, content))
+        for rule in self.rules[operation.namespace]:
+            if rule.on & WRITE_KIND_BITS[inputs.kind] and inputs.plain_key.startswith(rule.prefix):
+                try:
+                    evaluates_if(CelEvaluator(inputs, pending.budget).evaluate(rule.check, {}) is True)
+                except EvaluationError:
+                    raise Refusal("rule_failed") from None
 
 
 # --- Section 16: evidence -------------------------------------------------------------------------------------------
@@ -3195,6 +3986,8 @@ def run_export(options, network, zero):
             say("policy", f"{name}: {policy}")
     if chain.state.level >= 2:
         say_links(chain.state)
+    for name, rules in sorted(chain.state.rules.items()):
+        say("rules", f"{name}: {', '.join(rule.name for rule in rules) or '(none)'}")
     if chain.certificate is None:
         say("certified", "none: only who was elected has signed these blocks")
     else:

@@ -1,4 +1,4 @@
-"""Checks `tools/verifiers/verify.py` against examples of protocol levels 1 and 4 (sections 21 and 25 of FORMAT.md).
+"""Checks `tools/verifiers/verify.py` against examples of levels 1, 4 and 5 (sections 21, 25 and 26 of FORMAT.md).
 
     python3 ledger/tests/independent/verify_level_1.py ledger/vectors-level-1.json
 
