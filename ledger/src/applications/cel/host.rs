@@ -163,7 +163,7 @@ impl<'a> Inputs<'a> {
 }
 
 fn read_json(bytes: &[u8], heap: &mut Heap<'_>, budget: &mut Budget) -> Input {
-    budget.charge(json::marks(bytes).saturating_sub(steps_for(bytes.len())))?;
+    budget.charge(json::cost(bytes))?;
     match json::read(bytes, heap).map_err(Fault::Json)? {
         Cell::Null => Err(Fault::Invalid(
             "the value is a JSON null, which would look like an absent key",

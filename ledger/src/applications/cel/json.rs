@@ -18,17 +18,16 @@ impl Value {
     }
 }
 
-/// Counts the bytes that can start an element or escape. In dense JSON, they determine the time of reading.
-pub(super) fn marks(json: &[u8]) -> u64 {
+/// The steps that reading costs: 1 for every 8 bytes, and 1 for each byte that can start an element or escape.
+pub(super) fn cost(json: &[u8]) -> u64 {
     // Sums of single bytes can be vectorised.
     let count = |sum: u8, byte: &u8| {
         b",:[{\\"
             .iter()
             .fold(sum, |sum, mark| sum.wrapping_add((mark == byte).into()))
     };
-    json.chunks(128)
-        .map(|chunk| u64::from(chunk.iter().fold(0, count)))
-        .sum()
+    let marks = json.chunks(128).map(|chunk| u64::from(chunk.iter().fold(0, count)));
+    marks.fold(u64::try_from(json.len() / 8).unwrap_or(u64::MAX), u64::saturating_add)
 }
 
 pub(super) fn read(json: &[u8], heap: &mut Heap<'_>) -> Result<Cell, JsonError> {

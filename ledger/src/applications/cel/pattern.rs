@@ -14,12 +14,12 @@ mod compiler;
 
 use std::ops::RangeInclusive;
 
-use super::budget::steps_for;
-
 const NOW: u8 = 1;
 const NEXT: u8 = 2;
 /// Starting a sweep takes time too, so a smaller pattern is charged as if it had this size.
 const MIN_CHARGED_SIZE: usize = 4;
+/// A visit is one unit of size at one position of the text.
+const VISITS_PER_STEP: usize = 8;
 
 /// A compiled pattern. Counted repeats are written out only for a search, so its memory is linear in its source.
 #[derive(Clone, Debug, Default)]
@@ -101,7 +101,8 @@ impl Class {
 impl Pattern {
     /// The steps that a search in `bytes` bytes costs.
     pub(super) fn cost(&self, bytes: usize) -> u64 {
-        steps_for(self.size.max(MIN_CHARGED_SIZE).saturating_mul(bytes.saturating_add(1)))
+        let visits = self.size.max(MIN_CHARGED_SIZE).saturating_mul(bytes.saturating_add(1));
+        u64::try_from(visits / VISITS_PER_STEP).unwrap_or(u64::MAX)
     }
 
     /// Whether some part of `text` matches. `states` is a buffer that the caller keeps to save allocations.

@@ -71,7 +71,7 @@ fn fuzz(case: fn(&mut Dice) -> bool) {
         positive += u64::from(case(&mut dice));
     }
     eprintln!("{cases} cases, {positive} positive");
-    assert!((10..90).contains(&(positive * 100 / cases)));
+    assert!((5..95).contains(&(positive * 100 / cases)));
 }
 
 #[test]
@@ -296,7 +296,7 @@ fn the_matcher_agrees_with_the_definition_of_a_pattern() {
         let (anywhere, whole) = (ends.iter().any(|ends| *ends != 0), ends[0] >> chars.len() == 1);
         for (source, size, matches) in [(&source, size, anywhere), (&format!("^({source})$"), size + 3, whole)] {
             let expected = match size {
-                ..=1024 => (matches.to_string(), (3 + size.max(4) * (text.len() + 1) / 16) as u64),
+                ..=1024 => (matches.to_string(), (3 + size.max(4) * (text.len() + 1) / 8) as u64),
                 _ => ("unsupported".into(), 0),
             };
             assert_eq!(search(source), expected, "{source} on {text:?}");

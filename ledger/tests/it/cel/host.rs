@@ -59,13 +59,17 @@ fn a_value_is_charged_once_and_before_it_is_loaded() {
     assert_eq!(check(&value, &["true || old"]), (Ok(true), 2, 0));
     assert_eq!(
         check(&value, &["old", "old", "get('n', b'own')"]),
-        (Ok(true), 10 + 7, 1)
+        (Ok(true), 10 + 20 + 7, 1)
     );
     assert_eq!(
         check(&value, &["old_raw", "raw('n', 'own')", "old"]),
-        (Ok(true), 10 + 7, 2)
+        (Ok(true), 10 + 20 + 7, 2)
     );
-    assert_eq!(check(&format!("{:1599}", true), &["old"]), (Ok(true), 100, 1));
+    assert_eq!(check(&format!("{:535}", true), &["old"]), (Ok(true), 100, 1));
+    assert_eq!(
+        check(&format!("{:1599}", true), &["old"]),
+        (Err(ErrorKind::Budget), 100, 1)
+    );
     assert_eq!(
         check(&format!("{:1600}", true), &["old"]),
         (Err(ErrorKind::Budget), 100, 0)
@@ -76,7 +80,7 @@ fn a_value_is_charged_once_and_before_it_is_loaded() {
 fn dense_json_is_charged_by_its_marks() {
     let value = r#"{"a":[1,2,3],"b":"\n,"}"#;
     assert_eq!(check(value, &["old_raw"]).1, 1 + 1);
-    assert_eq!(check(value, &["old_raw", "old", "get('n', 'own')"]).1, 9 + 7);
+    assert_eq!(check(value, &["old_raw", "old", "get('n', 'own')"]).1, 1 + 2 + 9 + 7);
 }
 
 #[test]
