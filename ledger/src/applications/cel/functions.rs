@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::fmt::Write;
 
-use super::budget::{Budget, steps_for};
+use super::budget::Budget;
 use super::date;
 use super::decimal::Decimal;
 use super::error::Fault;
@@ -79,7 +79,9 @@ fn to_string(a: Cell, heap: &mut Heap<'_>, budget: &mut Budget) -> Result<Span, 
             // A decimal of weight 1 can have over 400 digits.
             let number = heap.decimal(index);
             let text = heap.pool.write_string(|text| number.write(text));
-            budget.charge(steps_for(text.len())).map(|()| text)
+            budget
+                .charge(u64::try_from(text.len() / 4).unwrap_or(u64::MAX))
+                .map(|()| text)
         }
         Cell::Bytes(bytes) => match String::from_utf8(heap.bytes(bytes).to_vec()) {
             Ok(text) => Ok(heap.pool.add_string(&text)),

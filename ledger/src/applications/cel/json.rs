@@ -18,7 +18,7 @@ impl Value {
     }
 }
 
-/// The steps that reading costs: 1 for every 8 bytes, and 1 for each byte that can start an element or escape.
+/// The steps that reading costs: 1 for every 8 bytes, and 2 for each byte that can start an element or escape.
 pub(super) fn cost(json: &[u8]) -> u64 {
     // Sums of single bytes can be vectorised.
     let count = |sum: u8, byte: &u8| {
@@ -26,7 +26,9 @@ pub(super) fn cost(json: &[u8]) -> u64 {
             .iter()
             .fold(sum, |sum, mark| sum.wrapping_add((mark == byte).into()))
     };
-    let marks = json.chunks(128).map(|chunk| u64::from(chunk.iter().fold(0, count)));
+    let marks = json
+        .chunks(128)
+        .map(|chunk| u64::from(chunk.iter().fold(0, count)).saturating_mul(2));
     marks.fold(u64::try_from(json.len() / 8).unwrap_or(u64::MAX), u64::saturating_add)
 }
 

@@ -163,7 +163,7 @@ fn each_construct_costs_what_the_format_says() {
         10 {1: 1, 1: 1}; 2 m.a; 2 has(m.a); 2 m.fifteen_letters; 3 m.sixteen_letters_; 2 type(l); 2 dyn(l); 7 size(l)
         3 true ? 1 : l + l; 2 true || s; 5 1 / 0 || true; 4 1 / 0 + l; 5 l.all(x, true); 3 l.exists(x, true)
         5 l.exists_one(x, true); 15 l.map(x, s); 10 l.filter(x, true); 56 s.split('a'); 9 s.contains(s); 9 raw(s, s)
-        189 s.matches('^[a-z_]{2,8}(x|y)*$'); 27 s.matches('a'); 3 l.matches('a'); 30 string(decimal('1e400'))
+        189 s.matches('^[a-z_]{2,8}(x|y)*$'); 27 s.matches('a'); 3 l.matches('a'); 105 string(decimal('1e400'))
     ";
     for (steps, source) in cases(table).map(|case| case.split_once(' ').unwrap()) {
         let steps = steps.parse().unwrap();
