@@ -18,6 +18,7 @@ mod aged;
 mod fixture;
 
 mod ageing;
+mod costliest;
 mod execution;
 mod measure;
 mod throughput;
@@ -29,6 +30,7 @@ fn main() {
     let numbers: Vec<usize> = arguments.map(|number| number.parse().unwrap()).collect();
     match (name.as_str(), numbers.as_slice()) {
         ("ageing", &[flushes, value_bytes]) => ageing::run(flushes, value_bytes),
+        ("costliest", &[rounds]) => costliest::run(rounds),
         ("execution", &[rounds, threads]) => execution::run(rounds, threads),
         ("throughput", &[puts, keys, memory_mib, threads]) => {
             throughput::run(puts as u64, keys as u64, memory_mib, threads);

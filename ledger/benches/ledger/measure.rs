@@ -17,6 +17,12 @@ pub(crate) fn background_cpu_time() -> Duration {
     cpu_time(|name| name.starts_with("rocksdb"))
 }
 
+/// The CPU time of the main thread alone. It leaves out the store's own threads, which work on earlier blocks.
+pub(crate) fn thread_cpu_time() -> Duration {
+    std::thread::yield_now();
+    Duration::from_nanos(Process::myself().unwrap().schedstat().unwrap().sum_exec_runtime)
+}
+
 fn cpu_time(includes: impl Fn(&str) -> bool) -> Duration {
     // Linux updates a thread's CPU time when the thread is descheduled.
     std::thread::yield_now();

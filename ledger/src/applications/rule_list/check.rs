@@ -1,6 +1,7 @@
 //! The evaluation of a namespace's rules for one write. Execution and the dry run differ only in their [`RuleState`].
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 
 use quipu_crypto::id::TimeMs;
 
@@ -90,12 +91,19 @@ pub(crate) struct Checker {
     pub(super) budget: Budget,
     time: TimeMs,
     mode: Mode,
+    /// The name of the last write's sender, which changes only between legs, and the variable once a rule has used it.
+    sender: (String, OnceCell<Value>),
 }
 
 impl Checker {
     pub(crate) fn new(steps: u64, time: TimeMs, mode: Mode) -> Self {
         let budget = Budget::new(steps);
-        Self { budget, time, mode }
+        Self {
+            budget,
+            time,
+            mode,
+            sender: Default::default(),
+        }
     }
 
     /// Evaluates the rules that apply to `write`, and returns the first that refuses it.
@@ -126,7 +134,11 @@ impl Checker {
             Some(_) if !write.is_instruction && state.exists(write.id) => WriteKind::Update,
             Some(_) => WriteKind::Create,
         };
+        if self.sender.0 != write.sender.name {
+            self.sender = (write.sender.name.clone(), OnceCell::new());
+        }
         let mut host = Bindings {
+            sender: &self.sender.1,
             write,
             kind,
             key,
@@ -158,6 +170,7 @@ impl Checker {
 
 /// What the rules of one write see.
 struct Bindings<'a> {
+    sender: &'a OnceCell<Value>,
     write: &'a Write<'a>,
     kind: WriteKind,
     key: &'a [u8],
@@ -189,7 +202,9 @@ impl Host for Bindings<'_> {
                 None => Binding::Json(self.stored(NEW_VALUE)?),
             },
             "new_raw" => Binding::Bytes(self.stored(NEW_VALUE)?),
-            "sender" => owned(variables::sender(self.write.sender)),
+            "sender" => Binding::Value(Cow::Borrowed(
+                self.sender.get_or_init(|| variables::sender(self.write.sender)),
+            )),
             "time" => owned(variables::time(self.time)),
             _ => Binding::Invalid("there is no such variable"),
         })

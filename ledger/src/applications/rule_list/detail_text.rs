@@ -51,3 +51,22 @@ impl fmt::Display for DetailText {
         self.namespace.iter().try_for_each(|name| write!(f, " {name}"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_text_is_read_only_with_valid_names_and_is_written_back_unchanged(
+            text in "(rule_failed|undeclared_read)( [a-z0-9_-]{1,64}( [a-z.]{1,64})?)?",
+            suffix in "[^a-z0-9_. -]| | a b c| a{65}",
+        ) {
+            prop_assert_eq!(&DetailText::parse(&text).unwrap().to_string(), &text);
+            prop_assert_eq!(DetailText::parse(&(text + &suffix)), None);
+            prop_assert_eq!(DetailText::parse("locked name"), None);
+        }
+    }
+}

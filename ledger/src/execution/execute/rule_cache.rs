@@ -65,3 +65,23 @@ impl RuleCache {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_newest_lengths_of_large_values_are_kept() {
+        let (cache, large) = (RuleCache::default(), RuleCache::LARGE_VALUE_BYTES);
+        let hash = |number: usize| format!("{number:032}").into_bytes();
+        cache.note_length(&hash(0), large - 1);
+        assert_eq!(cache.length(&hash(0)), None);
+        for number in 0..=2 * LENGTHS_PER_GENERATION {
+            cache.note_length(&hash(number), large + number);
+        }
+        assert_eq!(cache.length(&hash(LENGTHS_PER_GENERATION - 1)), None);
+        for number in [LENGTHS_PER_GENERATION, 2 * LENGTHS_PER_GENERATION] {
+            assert_eq!(cache.length(&hash(number)), Some(large + number));
+        }
+    }
+}
