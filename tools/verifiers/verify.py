@@ -3470,7 +3470,7 @@ class CelEvaluator:
                 return self.build(map(CelString, typed(a, CelString).split(b)))
             case "string":
                 string = to_string(a)
-                self.charge(len(string) // 16 if type(a) is Decimal else 0)
+                self.charge(len(string) // 4 if type(a) is Decimal else 0)
                 return string
             case "get" | "raw":
                 return self.inputs.read(typed(a, CelString).decode(), typed(b, CelString, bytes), kind == "get")
@@ -3555,7 +3555,7 @@ class RuleInputs:
         if not as_json:
             return data
         if place not in self.parsed:
-            self.pending.budget.charge(sum(map(data.count, b",:[{\\")) + len(data) // 8)
+            self.pending.budget.charge(2 * sum(map(data.count, b",:[{\\")) + len(data) // 8)
             self.parsed[place] = read_json(data)
         evaluates_if(self.parsed[place] is not None)
         return self.parsed[place]

@@ -26,6 +26,7 @@ mod python;
 
 // Tests.
 mod backup;
+mod cel;
 mod certificates;
 mod copies;
 mod decoding;
@@ -43,6 +44,7 @@ mod policies;
 mod power_cut;
 mod proofs;
 mod receipts;
+mod rule_lists;
 mod rules;
 mod snapshot;
 mod sources;

@@ -37,6 +37,8 @@ pub struct ExportedChain {
     pub genesis_file: String,
     /// The code of each detail, by `HEIGHT.POSITION`.
     pub details: BTreeMap<String, &'static str>,
+    /// The stored text of each refusal by a rule in the last block.
+    pub rule_details: Vec<String>,
     /// Whether new headers commit to the latest results, rather than repeat their parent's commitment.
     pub commits: bool,
     /// Whether new blocks are executed as if there were no policies, as dishonest voters might.
@@ -80,6 +82,7 @@ impl ExportedChain {
             maps: Maps::default(),
             genesis_file: genesis_file(format, network, &membership),
             details: BTreeMap::new(),
+            rule_details: Vec::new(),
             commits: true,
             ignores_policies: false,
             certificate_lag: None,
@@ -298,6 +301,7 @@ impl ExportedChain {
             let place = format!("{}.{position}", block.header().height);
             self.details.insert(place, detail.code());
         }
+        self.rule_details = Vec::from_iter(governed.rule_details.iter().map(|(_, text)| text.to_string()));
         let outcomes = Vec::from_iter(effects.results.iter().map(|result| result.outcome));
         self.results.push((self.progress.executed, outcomes.clone()));
         if let Some(next) = governed.governance {

@@ -15,12 +15,13 @@ use crate::fixture::put;
 use crate::generated::names::*;
 use crate::policies::store_chain::{copy_of, download_from, small};
 
-#[test]
-fn a_reopened_or_restored_store_keeps_enforcing_locks_and_shards() {
-    let mut moving = Move::new(SPREAD);
-    assert_eq!(moving.source.prepare(&swap(&moving.source, &moving.target)), Ok(()));
-    moving.turns(&[Freeze, Receive]);
-    let (frozen, mut ledger) = (moving.put("key", ""), moving.source);
+/// Verifies the ledger's store and export, and copies the store as files and as a snapshot. Both copies must then execute
+/// the blocks that `extend` appends to the ledger's results. `inspect` sees each copy after that.
+pub fn assert_copies_continue(
+    ledger: &mut Ledger,
+    extend: impl FnOnce(&mut Ledger),
+    inspect: impl Fn(&Ledger, &Store),
+) {
     let (source, genesis) = (ledger.store().clone(), ledger.chain.blocks[0].clone());
     let snapshot = StateSnapshot::take(&source).unwrap().unwrap();
     ledger.chain.finish();
@@ -40,18 +41,9 @@ fn a_reopened_or_restored_store_keeps_enforcing_locks_and_shards() {
     };
     download.install(own, &dir.path().join("data"), &[]).unwrap();
 
-    let writes = [
-        pay("late", "alice", "carol", 1),
-        frozen,
-        put(SPREAD, "plain", ""),
-        put("default", "key", ""),
-    ];
-    let verdicts = ledger.run(writes.map(|write| (ALICE, vec![write])));
-    assert_eq!(verdicts, [Err("locked"), Err("wrong_shard"), Err("not_routed"), Ok(())]);
+    extend(ledger);
     for path in [copy.path(), &dir.path().join("data")] {
         let store = Store::open_with(path, &small()).unwrap();
-        let record = store.view().unwrap().shard_record(&namespace(SPREAD), None).unwrap();
-        assert_eq!(record, Some(ledger.shard_record(SPREAD)));
         let mut executor = Executor::open(&store).unwrap();
         for block in &ledger.chain.blocks[executor.executed().height.next().get() as usize..] {
             if block.header().height > store.tip().height {
@@ -60,7 +52,30 @@ fn a_reopened_or_restored_store_keeps_enforcing_locks_and_shards() {
             executor.execute(block).unwrap();
         }
         assert_eq!(executor.executed(), ledger.chain.results.last().unwrap().0);
+        inspect(ledger, &store);
     }
+}
+
+#[test]
+fn a_reopened_or_restored_store_keeps_enforcing_locks_and_shards() {
+    let mut moving = Move::new(SPREAD);
+    assert_eq!(moving.source.prepare(&swap(&moving.source, &moving.target)), Ok(()));
+    moving.turns(&[Freeze, Receive]);
+    let (frozen, mut ledger) = (moving.put("key", ""), moving.source);
+    let writes = [
+        pay("late", "alice", "carol", 1),
+        frozen,
+        put(SPREAD, "plain", ""),
+        put("default", "key", ""),
+    ];
+    let extend = |ledger: &mut Ledger| {
+        let verdicts = ledger.run(writes.map(|write| (ALICE, vec![write])));
+        assert_eq!(verdicts, [Err("locked"), Err("wrong_shard"), Err("not_routed"), Ok(())]);
+    };
+    assert_copies_continue(&mut ledger, extend, |ledger, store| {
+        let record = store.view().unwrap().shard_record(&namespace(SPREAD), None).unwrap();
+        assert_eq!(record, Some(ledger.shard_record(SPREAD)));
+    });
 }
 
 #[test]

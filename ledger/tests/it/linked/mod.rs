@@ -2,12 +2,12 @@
 #![cfg(feature = "store")]
 
 mod commit;
-mod copies;
+pub mod copies;
 mod decoding;
 pub mod harness;
 mod levels;
 mod links;
-mod moves;
+pub mod moves;
 mod prepare;
 mod shards;
 mod simulation;

@@ -15,7 +15,7 @@ use crate::policies::spec::{assert_same_replay, has_python};
 /// Asserts that both verifiers replay the ledgers to the same results. A [`Ledger`] has already compared serial and
 /// parallel execution.
 #[track_caller]
-fn assert_verifiers_agree(ledgers: &mut [Ledger]) {
+pub fn assert_verifiers_agree(ledgers: &mut [Ledger]) {
     for Ledger { chain, .. } in &mut *ledgers {
         chain.finish();
         let (export, options) = (chain.export(), VerifyOptions::default());

@@ -22,7 +22,7 @@ use crate::generated::chain::{ExportedChain, UNKNOWN_LEVEL, approve_request, gra
 use crate::generated::traffic::Traffic;
 
 /// A Python script, by its path from this crate. `-P` keeps the slow BLAKE3 of `tests/independent` off the module path.
-fn python(script: &str) -> Command {
+pub fn python(script: &str) -> Command {
     let mut python = Command::new("python3");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
     python.args(["-B", "-P"]).arg(script);

@@ -31,7 +31,7 @@ use crate::{fixture, python};
 const FILE: &str = "vectors-level-1.json";
 pub const MAX_AMOUNT: &str = "99999999999999999999999999999999999999";
 
-fn vectors_path(file: &str) -> PathBuf {
+pub fn vectors_path(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(file)
 }
 

@@ -3,6 +3,7 @@
 mod batches;
 mod linked;
 mod payments;
+mod rule_lists;
 mod stages;
 mod verdicts;
 

@@ -8,11 +8,13 @@ mod model;
 mod moves;
 mod payments;
 mod relayers;
+mod rule_lists;
 mod simulation;
 mod steps;
 
 pub use self::forger::Forger;
 pub use self::ledger::{FUNDS, Ledger, SPREAD, Verdict, pay, stored};
 pub use self::moves::{carrying, next_move, shard, take_turn};
+pub use self::rule_lists::{declare, random_list, rule, set_rules};
 pub use self::simulation::{Coverage, Options, Simulation, Split};
 pub use self::steps::{decide, finish, intent, leg, signed, swap};

@@ -1,0 +1,34 @@
+//! Protocol level 5: application rules in execution, compared with the independent verifier.
+#![cfg(feature = "store")]
+
+mod copies;
+mod dry_run;
+mod expressions;
+mod governance;
+mod linked;
+mod payments;
+mod reads;
+mod vectors;
+mod writes;
+
+use quipu_ledger::governance::Level;
+use quipu_ledger::operation::Operation;
+
+use crate::generated::names::ALICE;
+use crate::linked::harness::{Ledger, Verdict};
+
+const PASS: Verdict = Ok(());
+const FAILED: Verdict = Err("rule_failed");
+const UNDECLARED: Verdict = Err("undeclared_read");
+
+/// A ledger at level 5, in chain format 2.
+fn ledger() -> Ledger {
+    Ledger::at_level(0, Level::RULES)
+}
+
+/// Sends Alice's transactions in one block, and asserts their verdicts.
+#[track_caller]
+fn assert_block(ledger: &mut Ledger, cases: &[(Vec<Operation>, Verdict)]) {
+    let verdicts = ledger.run(cases.iter().map(|(operations, _)| (ALICE, operations.clone())));
+    assert_eq!(verdicts, Vec::from_iter(cases.iter().map(|(_, verdict)| *verdict)));
+}
