@@ -7,30 +7,30 @@ use std::time::Duration;
 use procfs::process::{FDTarget, Process};
 use tempfile::TempDir;
 
-/// The CPU time of this process, without RocksDB's background threads.
+/// The CPU time of the main thread and of the pools that execute and read for it. None of them exits during a run.
 pub(crate) fn foreground_cpu_time() -> Duration {
-    cpu_time(|name| !name.starts_with("rocksdb"))
+    let main = thread_cpu_time();
+    // `Task::stat` has the name too, but is slower, and this function's own time is part of every measurement.
+    let name = |tid| std::fs::read_to_string(format!("/proc/self/task/{tid}/comm"));
+    let is_pool = |name: String| name.starts_with("execute-") || name.starts_with("read-");
+    let tasks = Process::myself().unwrap().tasks().unwrap().flatten();
+    let pools = tasks.filter(|task| name(task.tid).is_ok_and(is_pool));
+    main + Duration::from_nanos(pools.map(|task| task.schedstat().unwrap().sum_exec_runtime).sum())
 }
 
-/// The CPU time of RocksDB's background threads, which flush and compact.
+/// The CPU time of all other threads, which drain the overlay, flush and compact. It includes threads that have exited,
+/// and is accurate only to a clock tick.
 pub(crate) fn background_cpu_time() -> Duration {
-    cpu_time(|name| name.starts_with("rocksdb"))
+    let stat = Process::myself().unwrap().stat().unwrap();
+    let total = Duration::from_millis((stat.utime + stat.stime) * 1000 / procfs::ticks_per_second());
+    total.saturating_sub(foreground_cpu_time())
 }
 
 /// The CPU time of the main thread alone. It leaves out the store's own threads, which work on earlier blocks.
 pub(crate) fn thread_cpu_time() -> Duration {
-    std::thread::yield_now();
-    Duration::from_nanos(Process::myself().unwrap().schedstat().unwrap().sum_exec_runtime)
-}
-
-fn cpu_time(includes: impl Fn(&str) -> bool) -> Duration {
     // Linux updates a thread's CPU time when the thread is descheduled.
     std::thread::yield_now();
-    // `Task::stat` has the name too, but is slower, and this function's own time is part of every measurement.
-    let name = |tid| std::fs::read_to_string(format!("/proc/self/task/{tid}/comm")).unwrap();
-    let tasks = Process::myself().unwrap().tasks().unwrap().map(Result::unwrap);
-    let tasks = tasks.filter(|task| includes(&name(task.tid)));
-    Duration::from_nanos(tasks.map(|task| task.schedstat().unwrap().sum_exec_runtime).sum())
+    Duration::from_nanos(Process::myself().unwrap().schedstat().unwrap().sum_exec_runtime)
 }
 
 /// The number of bytes that this process has sent to the disk.

@@ -96,7 +96,13 @@ impl Ledger {
             timed(&mut appending, || self.store.write_log(&append, true)).unwrap();
             timed(&mut executing, || self.executor.execute(&block)).unwrap();
         }
-        [making, admitting, appending, executing, background_cpu_time() - before]
+        [
+            making,
+            admitting,
+            appending,
+            executing,
+            background_cpu_time().saturating_sub(before),
+        ]
     }
 }
 
