@@ -319,8 +319,9 @@ impl Writer {
     async fn execute_trusting(&self, operations: &[Operation]) -> Result<TransactionStatus, WriteError> {
         let mut start = wall_time().get();
         let mut expires_at = start.saturating_add(LIFETIME_MS);
-        // The chain's time can be ahead, and the network's limit can be lower: each needs one correction.
-        for _ in 0..2 {
+        // The chain's time can be ahead, and the network's limit can be lower: each needs one correction. If the
+        // limit is met first, it is met again after the correction of the time.
+        for _ in 0..3 {
             match self.submit(operations, TimeMs(expires_at)).await {
                 Err(WriteError::Rejected(Rejection::Expired { now, .. })) => {
                     (start, expires_at) = (now.0, now.0.saturating_add(LIFETIME_MS));
