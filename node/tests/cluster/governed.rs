@@ -32,6 +32,7 @@ pub(crate) struct Governor {
     pub(crate) client: Client,
     pub(crate) key: SecretKey,
     pub(crate) network: NetworkId,
+    lifetime_ms: u64,
 }
 
 impl Governor {
@@ -40,12 +41,14 @@ impl Governor {
             client,
             key: processes.client_key.clone(),
             network: processes.genesis.network_id(),
+            lifetime_ms: (processes.genesis.membership().parameters.max_lifetime_ms - 1000).min(60_000),
         }
     }
 
     pub(crate) fn sign(&self, operations: Vec<Operation>) -> SignedTransaction {
         let body = TransactionBody {
             operations,
+            expires_at: clock::wall().plus(self.lifetime_ms),
             ..body(&self.key, self.network, "unused", "")
         };
         SignedTransaction::sign(body, &self.key).unwrap()

@@ -4,7 +4,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use quipu_client::protocol::{
-    AnyRequestBody, Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, NodeLevels, ResponseBody, ShardPage,
+    AnyRequestBody, Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, MAX_VALUE_KEYS, NodeLevels,
+    ResponseBody, ShardPage,
 };
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
@@ -74,6 +75,10 @@ fn requests() -> Vec<Vec<u8>> {
             limit: 1000,
             consistency,
         },
+        ExtendedRequestBody::Values {
+            keys: vec![b"\x01nkey".to_vec().into(); 2],
+            before: Some(VERSION),
+        },
     ];
     Vec::from(requests.map(|request| [vec![7], AnyRequestBody::Extended(request).encode()].concat()))
 }
@@ -111,6 +116,10 @@ fn responses() -> Vec<Vec<u8>> {
             Some(b"user/7".to_vec().into()),
         )),
         codec::encode(&(7_u8, Some((vec![line; 2], Some(VERSION), Height(301))))),
+        codec::encode(&ExtendedResponseBody::Values(vec![
+            None,
+            Some(b"value".to_vec().into()),
+        ])),
     ]
 }
 
@@ -135,6 +144,19 @@ fn every_sample_is_accepted_but_not_with_a_trailing_byte() {
     }
 }
 
+#[test]
+fn a_read_of_values_has_a_limited_number_of_keys() {
+    for (count, is_accepted) in [(MAX_VALUE_KEYS, true), (MAX_VALUE_KEYS + 1, false)] {
+        let (keys, before) = (vec![b"\x01nkey".to_vec().into(); count], None);
+        let request = AnyRequestBody::Extended(ExtendedRequestBody::Values { keys, before });
+        assert_eq!(decode(&[vec![7], request.encode()].concat()), is_accepted);
+        assert_eq!(
+            decode(&codec::encode(&ExtendedResponseBody::Values(vec![None; count]))),
+            is_accepted
+        );
+    }
+}
+
 /// A few random bytes, or the greatest length.
 fn piece() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![4 => vec(any::<u8>(), 0..3), 1 => Just(codec::encode(&u64::MAX))]
@@ -144,7 +166,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn random_bytes_are_refused_or_canonical(tag in 0..10_u8, bytes in vec(any::<u8>(), 0..100)) {
+    fn random_bytes_are_refused_or_canonical(tag in 0..11_u8, bytes in vec(any::<u8>(), 0..100)) {
         decode(&[&[tag], &bytes[..]].concat());
         decode(&[&[7, 0x7f, tag], &bytes[..]].concat());
     }

@@ -2,6 +2,7 @@
 
 mod abuse;
 mod access;
+mod application_rules;
 mod assets;
 mod bank;
 mod controls;
