@@ -77,17 +77,13 @@ impl From<&NamedRule> for RuleView {
 }
 
 impl RuleListView {
-    pub(super) fn new(namespace: &Namespace, rules: &[NamedRule]) -> Self {
-        Self {
-            namespace: namespace.to_string(),
-            rules: rules.iter().map(RuleView::from).collect(),
-        }
-    }
-
     /// The rules that a transaction with these operations asks to set, if any.
     pub(super) fn requested_by(operations: &[Operation]) -> Option<Self> {
         match GovernanceRequest::of(operations)?.action {
-            GovernanceAction::SetRules(namespace, list) => Some(Self::new(&namespace, &list.0)),
+            GovernanceAction::SetRules(namespace, list) => Some(Self {
+                namespace: namespace.into(),
+                rules: list.0.iter().map(RuleView::from).collect(),
+            }),
             _ => None,
         }
     }

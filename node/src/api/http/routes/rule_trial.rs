@@ -238,7 +238,7 @@ fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg]) -> Result<DryRun, Pr
     let input = DryRunInput {
         legs: &senders,
         rules: &rules,
-        time: api.service.status.time(),
+        time: api.service.status.time().plus(api.service.status.chain_ahead_ms()),
         declare_reads: true,
         trace: false,
     };

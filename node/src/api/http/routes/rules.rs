@@ -10,13 +10,13 @@ use crate::api::http::json::{Number, TransactionPosition};
 use crate::api::http::params::Params;
 use crate::api::http::problem::Problem;
 use crate::api::http::rate_limit::MemoryReservation;
-use crate::api::http::rule_lists::RuleListView;
+use crate::api::http::rule_lists::RuleView;
 
 /// The rules of a namespace at one height.
 #[derive(Debug, Serialize, ToSchema)]
 pub(in crate::api::http) struct RulesView {
-    #[serde(flatten)]
-    list: RuleListView,
+    /// The rules, in the order in which they are evaluated.
+    rules: Vec<RuleView>,
     /// Whether a rule calls `get` or `raw`, so that transactions must declare reads.
     reads: bool,
     /// The transaction that set the rules; null if none has.
@@ -54,7 +54,7 @@ pub(in crate::api::http) async fn get(
     let records = api.records(at)?;
     let (rules, version) = api.rule_list(&records, &namespace)?.unzip();
     memory.json(&RulesView {
-        list: RuleListView::new(&namespace, rules.as_ref().map_or(&[], |rules| &rules.list().0)),
+        rules: Vec::from_iter(rules.iter().flat_map(|rules| &rules.list().0).map(RuleView::from)),
         reads: rules.is_some_and(|rules| rules.reads_other_keys()),
         version: version.map(Into::into),
         height: records.height.into(),
