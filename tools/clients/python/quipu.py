@@ -64,6 +64,9 @@ _LARGEST_WINDOW = 1024  # transactions in flight; each takes a thread and a conn
 _GIVE_UP_AFTER = 8  # consecutive transactions of `Client.submit_many` that ran out of time
 _LONGEST_PROOF = 3 * 2**20  # bytes
 _MEMBERSHIP_PROOF = b"quipu membership proof, format 1"  # the receipt route answers this id with the newest certificate
+_TRY_RULES = "/v1/rules/try"
+_MOST_DECLARATIONS = 5  # how often one call signs its operations, if the keys that rules read keep changing
+_RULES_MAX_AGE = 60  # seconds after which the client may ask again which namespaces have rules that read
 # What parsing can raise if the data has an unexpected shape.
 _MALFORMED = ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError
 
@@ -105,7 +108,8 @@ class Failed(Error):
     `failed_operation` is the index of the operation that failed, and `operation` is that operation. Both are None if
     the transaction failed as a whole, or if the node is too old to report the index.
 
-    If a policy refused it, `detail` is the stable code of the cause and `detail_message` explains it; else None."""
+    If a policy refused it, `detail` is the stable code of the cause and `detail_message` explains it; else None.
+    If a rule refused it, `rule` has that rule's `namespace`, `name` and `message`; else None."""
 
     def __init__(self, result, operations=()):
         self.result = result
@@ -117,7 +121,9 @@ class Failed(Error):
         for instruction in result.get("instructions", ()):
             if instruction["operation"] == index:
                 where = f" at operation {index}, {instruction['text']}"
-        why = f": {self.detail_message}" if self.detail_message else ""
+        self.rule = result.get("rule")
+        cause = _describe_rule(self.rule) if self.rule else self.detail_message
+        why = f": {cause}" if cause else ""
         super().__init__(f"transaction {result['id']} had no effect: {result['reason']}{where}{why}")
 
 
@@ -396,6 +402,30 @@ def _describe(operation: Any) -> str:
     return f"{text}: version {wanted[0]}.{wanted[1]}" if condition == "version" else f"{text}: {condition}"
 
 
+def _describe_rule(rule: Mapping[str, Any]) -> str:
+    """Names a rule with its message, in which control characters are escaped."""
+    namespace = f" of namespace {rule['namespace']}" if rule.get("namespace") else ""
+    message = f": {rule['message']}" if rule.get("message") else ""
+    text = f"rule '{rule['name']}'{namespace}{message}"
+    return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
+
+
+def _operation_json(operation: Any) -> dict[str, Any]:
+    """An operation for a dry run of the rules, which ignores conditions."""
+    kind, (namespace, key, *rest) = operation
+    value = {"value": {"hex": rest[0].hex()}} if kind == "put" else {}
+    return {"kind": kind, "namespace": namespace, "key": {"hex": key.hex()}} | value
+
+
+def _needs_other_reads(failed: Failed, given: int) -> bool:
+    """Whether a transaction failed because of the declared reads that follow its first `given` operations."""
+    if failed.operation is None or failed.result["reason"] != "requirement_failed":
+        return False
+    if failed.detail == "undeclared_read":
+        return failed.operation[1][0] != "quipu.system"  # the reads of a step are in its signed intent
+    return failed.detail is None and failed.failed_operation >= given
+
+
 def _as_data(data: bytes) -> str | bytes:
     try:
         return data.decode()
@@ -636,6 +666,8 @@ class Client:
     _is_impatient = False  # whether each node gets only one attempt, unless a transaction may have arrived
     _zero: Any = None  # block 0, if the client has the genesis
     _expiry_basis_until = -math.inf  # the monotonic time at which `lifetime` and `chain_time` must be read again
+    _reading: frozenset[str] = frozenset()  # the namespaces whose rules read other keys, as far as the client knows
+    _reading_until = -math.inf  # the monotonic time at which that is outdated
 
     def __init__(
         self,
@@ -674,7 +706,7 @@ class Client:
     def network(self):
         """Who takes part: organisations, nodes, members, namespaces."""
         network = self.ask("/v1/network")
-        self.lifetime = default_lifetime(network)
+        self.lifetime = default_lifetime(self._note_rules(network))
         return network
 
     def network_id(self):
@@ -700,25 +732,71 @@ class Client:
     ):
         """Signs and sends one atomic transaction. Each argument is an operation, or a list of operations.
 
-        While an intent has locked one of its keys, it is signed again, for `lock_timeout` seconds (30 by default)."""
+        While an intent has locked one of its keys, it is signed again, for `lock_timeout` seconds (30 by default).
+        The keys that rules read are declared, and it is signed again if one of them appears or disappears meanwhile."""
         operations, lock_timeout = _flattened(operations), _checked_seconds(lock_timeout, "lock_timeout")
         backoff = _Backoff(PATIENCE if lock_timeout is None else lock_timeout)
+        declarations, previous, previous_reads = 1, None, []
         while True:
+            if self.key is not None:
+                self.network_id()
+                self._read_expiry_basis()
+            # A caller that does not wait would never learn of new rules from a failure.
+            reads = self._missing_reads(operations) if self._may_read(operations, is_blind=wait == "none") else []
+            if previous and previous.detail == "undeclared_read" and reads == previous_reads:
+                raise previous  # the key cannot be declared, for example because it is empty
             try:
-                return self._submit_once(operations, memo, lifetime, wait)
+                return self._submit_once(operations + reads, memo, lifetime, wait)
             except Failed as failed:
-                if failed.detail != "locked" or not backoff.wait():
+                previous, previous_reads = failed, reads
+                if declarations < _MOST_DECLARATIONS and _needs_other_reads(failed, len(operations)):
+                    declarations, timeout = declarations + 1, PATIENCE
+                    if failed.detail:
+                        self._reading |= {failed.operation[1][0]}
+                elif failed.detail == "locked" and backoff.wait():
+                    timeout = backoff.deadline - time.monotonic()
+                else:
                     raise
                 # Another transaction cannot write twice only if this one has really failed.
-                if (result := self._confirm(failed.result, backoff.deadline - time.monotonic())) is None:
+                if (result := self._confirm(failed.result, timeout)) is None:
                     raise
                 if result["status"] == "applied":
                     return result
 
+    def declare_reads(self, *operations: Any) -> list[Any]:
+        """The operations, followed by a `require` for each other key that rules read on the current state. Pass them to
+        `sign`; `submit` does this by itself."""
+        given = _flattened(operations)
+        return given + self._missing_reads(given)
+
+    def _missing_reads(self, operations: list[Any]) -> list[Any]:
+        request = {"sender": public_key(self.key), "operations": [*map(_operation_json, operations)]}
+        try:
+            reads = self.ask(_TRY_RULES, json.dumps(request).encode())["reads"]
+        except Refused as refused:
+            # An older node has no rules. The other causes are better explained by the refusal of the transaction.
+            if refused.code in ("no_route", "unknown_member", "invalid_request", "too_large"):
+                return []
+            raise
+        return [require(read["key"], "present" if read["present"] else "absent", read["namespace"]) for read in reads]
+
+    def _may_read(self, operations: list[Any], *, is_blind: bool = False) -> bool:
+        """Whether the operations write in a namespace whose rules are known to read other keys. An outdated yes is
+        checked again, and an outdated no only if `is_blind`."""
+        written = {namespace for kind, (namespace, *_) in operations if kind != "require"}
+        if (is_blind or written & self._reading) and time.monotonic() > self._reading_until:
+            self.probe_lifetime()
+            self._reading_until = time.monotonic() + _RULES_MAX_AGE  # also if no node has responded
+        return self.key is not None and bool(written & self._reading)
+
+    def _note_rules(self, network: Any) -> Any:
+        """Takes the namespaces whose rules read other keys from the description of the network, and returns it."""
+        with contextlib.suppress(*_MALFORMED):
+            self._reading = frozenset(one["name"] for one in network["namespaces"] if one.get("rules", {}).get("reads"))
+        self._reading_until = time.monotonic() + _RULES_MAX_AGE
+        return network
+
     def _submit_once(self, operations: list[Any], memo: str | bytes, lifetime: float | None, wait: str) -> Any:
-        if self.key is not None:
-            self.network_id()
-            self._read_expiry_basis()
         first = (self.lifetime or LIFETIME) if lifetime is None else lifetime
         try:
             return self.send(self.sign(*operations, memo=memo, lifetime=first), wait)
@@ -761,6 +839,7 @@ class Client:
             # Checks the key and the options, and fetches the network's id, once for all threads.
             self.sign(delete("-"), memo=memo, lifetime=LIFETIME if lifetime is None else lifetime)
             self._read_expiry_basis()
+            self._may_read([], is_blind=wait == "none")
         return _Pipeline(batch, {"memo": memo, "lifetime": lifetime, "wait": _checked_wait(wait)}).run(self, window)
 
     def follow_chain_time(self, lifetime: float) -> bool:
@@ -918,7 +997,7 @@ class Client:
         (status, failure), (height, position) = receipt.outcome, receipt.place
         reason, index = failure or (None, None)
         if (status, reason) != (result["status"], result.get("reason")):
-            result = {name: value for name, value in result.items() if name not in ("detail", "detail_message")}
+            result = {name: value for name, value in result.items() if name not in ("detail", "detail_message", "rule")}
         outcome = {"status": status, "reason": reason, "failed_operation": None if index is None else str(index)}
         return result | outcome | {"height": str(height), "position": str(position), "certified": True}
 
@@ -940,7 +1019,9 @@ class Client:
         if not self._verifies() or time.monotonic() < self._expiry_basis_until:
             return
         # The limit is the node's word, but it cannot raise the lifetime above `LIFETIME`.
-        lifetime = self._first_valid("/v1/network", lambda data: default_lifetime(read_json(data)), raw=False)
+        lifetime = self._first_valid(
+            "/v1/network", lambda data: default_lifetime(self._note_rules(read_json(data))), raw=False
+        )
         self.lifetime = lifetime or default_lifetime(self._zero.membership.parameters._asdict())
         path = f"{_transaction_path(_MEMBERSHIP_PROOF)}/receipt"
         chain_time = self._first_valid(path, lambda data: _certified_time(data, self._zero))
@@ -992,7 +1073,7 @@ class Client:
         for node in list(self.nodes):
             try:
                 with self._open_at(node, "/v1/network", {}, None, {}, PROBE_TIMEOUT) as answer:
-                    return default_lifetime(read_answer(answer, raw=False))
+                    return default_lifetime(self._note_rules(read_answer(answer, raw=False)))
             except (Refused, OSError, http.client.HTTPException, *_MALFORMED):
                 self._leave(node)
         return LIFETIME
@@ -1031,6 +1112,7 @@ class Client:
         accept = "application/octet-stream" if raw else "application/json"
         deadline = time.monotonic() + PATIENCE
         lacking = attempts = 0
+        is_transaction = body is not None and path != _TRY_RULES
         untrusted = set()
         failures: dict[str, str] = {}
         for node in self._rotation():
@@ -1048,7 +1130,7 @@ class Client:
                 has_arrived = has_arrived or may_have_arrived(error)
                 is_lacking = isinstance(error, Refused) and error.code == "not_known_here"
                 lacking += is_lacking
-                if body is not None and self._is_impatient and isinstance(error, Refused):
+                if is_transaction and self._is_impatient and isinstance(error, Refused):
                     # `Shards` would sign again after these refusals, although the node has the transaction.
                     if isinstance(error, Busy) or is_lacking or error.code in ("locked", "wrong_shard"):
                         has_arrived = has_arrived or self._verifies()
@@ -1056,12 +1138,12 @@ class Client:
                 is_refused = isinstance(error, Refused) and not isinstance(error, Busy)
                 is_final = untrusted.issuperset(self.nodes) or is_refused or isinstance(error, TooLong)
                 # Silent nodes can use up the time. Every node still gets one attempt.
-                is_hurried = self._is_impatient and not (body is not None and has_arrived)
+                is_hurried = self._is_impatient and not (is_transaction and has_arrived)
                 # An attempt that is still pending at the deadline would turn a refusal into an unknown outcome.
-                reserve = _RESEND_RESERVE if body is not None and not has_arrived else 0
+                reserve = _RESEND_RESERVE if is_transaction and not has_arrived else 0
                 is_over = (is_hurried or time.monotonic() + reserve > deadline) and attempts >= len(self.nodes)
                 if lacking == len(self.nodes) if is_lacking else is_final or is_over:
-                    if body is not None and has_arrived:
+                    if is_transaction and has_arrived:
                         raise _unsettled(body, _as_error(error, failures)) from error
                     raise _as_error(error, failures)
             self._leave(node)
@@ -1073,7 +1155,8 @@ class Client:
         # An override of `open` in another client may have called this one.
         node = attempted if (attempted := _attempted_node.get(None)) in self.nodes.copy() else self.nodes[0]
         url = node + path + (f"?{query}" if query else "")
-        kind = {} if body is None else {"Content-Type": "application/octet-stream"}
+        content_type = "application/json" if path == _TRY_RULES else "application/octet-stream"
+        kind = {} if body is None else {"Content-Type": content_type}
         request = urllib.request.Request(url, body, self.headers | headers | kind)
         # After a redirect to a closed port, a transaction would seem never to have left this process.
         redirects = [_NoRedirects()] if body is not None and self._verifies() else []
@@ -1225,6 +1308,7 @@ _NUMBER = "[0-9]{1,20}"
 _PAGE = {"height": _NUMBER, "next": str | None}
 _SHAPES = {
     "POST /v1/transactions": {"id": str, "status": "applied|failed|pending"},
+    f"POST {_TRY_RULES}": {"reads": [{"namespace": str, "key": str | bytes, "present": bool}]},
     "GET /v1/transactions/[^/]+": {"id": str, "status": str},
     "GET /v1/network": {"network": "[0-9a-f]{64}", "max_lifetime_ms?": _NUMBER},
     "GET /v1/blocks": {"blocks": [{"time": _NUMBER}]},

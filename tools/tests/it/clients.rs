@@ -21,7 +21,7 @@ use crate::{load, run, rust_client};
 
 const TYPESCRIPT: &str = "clients/typescript";
 /// In a client's test files, this pattern finds the variables that lead to a network.
-const NEEDS_A_NETWORK: &str = r"'QUIPU_\(NODES\|POLICIES_NODE\|SHARDS_NODE\)'";
+const NEEDS_A_NETWORK: &str = r"'QUIPU_\(NODES\|POLICIES_NODE\|RULES_NODE\|SHARDS_NODE\)'";
 
 #[test]
 fn the_python_client_signs_reads_watches_and_verifies() {
@@ -38,7 +38,7 @@ fn the_typescript_client_signs_reads_watches_and_verifies() {
     }
 }
 
-/// Runs a client's test `files`, except those for policies and shards, which the tests below run.
+/// Runs a client's test `files`, except those for policies, rules and shards, which the tests below run.
 fn run_client_tests(folder: &str, runner: &str, files: &str) {
     // Even idle nodes cost CPU time, so they start after the files that need none.
     let offline = format!("{runner} $(grep -L {NEEDS_A_NETWORK} {files})");
@@ -225,6 +225,46 @@ fn clients_route_keys_while_shards_are_added_and_removed() {
             failed.extend(thread.join().err().map(|_| language));
         }
         assert!(failed.is_empty(), "{failed:?}");
+    });
+}
+
+/// Gives the example rules to `trade` and to the sharded `default`, whose orders are in `default` too.
+const SET_RULES: &str = r#"
+    export QUIPU_NETWORK=net/shard1
+    quipu member set-roles client writer shipper approver
+    quipu member add ben $(quipu key generate ben.key) --role writer --role carrier --role approver
+    for name in trade orders; do quipu namespace add $name --writers everyone --this-shard; done
+    quipu namespace add cash --policy assets --writers everyone --this-shard
+    quipu rules set "$CHECKOUT/tools/data/trade-rules.toml" --namespace trade --this-shard
+    sed "s/'orders'/'default'/" "$CHECKOUT/tools/data/trade-rules.toml" > sharded.toml
+    quipu rules set sharded.toml --namespace default
+    cat > limit.toml <<'END'
+[rule.limit]
+check = "!has(new.amount) || new.amount <= get('orders', new.asset).limit"
+message = "Too much.\u202e"
+END
+    quipu rules set limit.toml --namespace cash --this-shard"#;
+
+/// The languages share two shards, and each has its own keys.
+#[test]
+fn clients_declare_reads_and_name_the_rule_that_refuses() {
+    let network = run::network::Network::none();
+    let up = ["network", "up", "--shards", "2", "--nodes", "1", "--detach"];
+    network.quipu(&up).expect(0);
+    let project = Project::new(&network);
+    project.run(SET_RULES);
+    let test = |folder: &str, command: &str| {
+        let variables = "QUIPU_RULES_DIR=$PWD QUIPU_RULES_NODE=$URL";
+        project.run(&format!("export {variables}; cd \"$CHECKOUT/{folder}\"; {command}"));
+    };
+    std::thread::scope(|scope| {
+        if python_is_there() {
+            scope.spawn(|| test(PYTHON, "python3 -B -m unittest -v test_rules"));
+        }
+        if node_js_is_there(TYPESCRIPT) {
+            compile_client();
+            test(packages::TYPESCRIPT, "node test/rules.test.js");
+        }
     });
 }
 

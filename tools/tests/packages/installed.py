@@ -22,7 +22,7 @@ def misuse(client: quipu.Client) -> None:
 
 
 def expect_fields(response: Mapping[str, object] | None, declared: Any) -> None:
-    policy_fields = {"detail", "detail_message", "instructions", "in_doubt"}  # a plain put has none
+    policy_fields = {"detail", "detail_message", "instructions", "in_doubt", "rule", "rules"}  # a plain put has none
     missing = declared.__annotations__.keys() - (response or {}).keys() - policy_fields
     assert not missing, f"{declared.__name__} declares {missing}, but the node sent {response}"
 

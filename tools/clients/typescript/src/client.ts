@@ -8,12 +8,30 @@ import { ed25519 } from "@noble/curves/ed25519.js";
 import { Backoff } from "./backoff.js";
 import { Wrong, fromHex, networkId, toHex } from "./encoding.js";
 import { type MembershipBlock, type Operation, hash, readGenesis, signTransaction } from "./ledger.js";
-import { checkedNamespace, checkedOperations, copyBatch, describe, operationsOf, toBytes } from "./operations.js";
+import {
+  checkedNamespace,
+  checkedOperations,
+  copyBatch,
+  deepCopy,
+  describe,
+  operationsOf,
+  toBytes,
+} from "./operations.js";
 import { checkedWindow, pipeline } from "./pipeline.js";
 import { reverseQuery } from "./parameters.js";
 import { expectWholeProof } from "./proof.js";
 import { expectWholeReceipt } from "./receipt.js";
-import type { ChainEvent, Change, Data, Entry, Result, TransactionRecord } from "./responses.js";
+import type { ChainEvent, Change, Data, Entry, RefusingRule, Result, TransactionRecord } from "./responses.js";
+import {
+  MOST_DECLARATIONS,
+  ReadingNamespaces,
+  TRY_RULES,
+  contentOf,
+  describeRule,
+  dryRunRequest,
+  needsOtherReads,
+  requiresOf,
+} from "./rules.js";
 import { BadResponse, checkEventStream, checkShape, describeForeign, problemOf } from "./shapes.js";
 import {
   baseUrl,
@@ -53,6 +71,8 @@ export class Failed extends Error {
   /** If a policy refused the transaction, the stable code of the cause and its explanation. Otherwise null. */
   readonly detail: string | null;
   readonly detailMessage: string | null;
+  /** The rule that refused the transaction, if one did. */
+  readonly rule: RefusingRule | null;
   constructor(
     readonly result: Result,
     operations: Operation[] = [],
@@ -62,10 +82,11 @@ export class Failed extends Error {
     const where = operation === null ? "" : ` at operation ${index} (${describe(operation)})`;
     const instruction = result.instructions?.find((found) => found.operation === String(index));
     const what = instruction ? ` at operation ${index}, ${instruction.text}` : where;
-    const why = result.detail_message ? `: ${result.detail_message}` : "";
+    const cause = result.rule ? describeRule(result.rule) : result.detail_message;
+    const why = cause ? `: ${cause}` : "";
     super(`transaction ${result.id} had no effect: ${result.reason}${what}${why}`);
     [this.detail, this.detailMessage] = [result.detail ?? null, result.detail_message ?? null];
-    [this.failedOperation, this.operation] = [index, operation];
+    [this.failedOperation, this.operation, this.rule] = [index, operation, result.rule ?? null];
   }
 }
 
@@ -167,6 +188,8 @@ function decodeEvent(node: string, kind: string | undefined, json: string): Chai
 
 /** The key of a client's `Verifier`. Only the modules of this package have it. */
 export const VERIFIER = Symbol("verifier");
+/** Likewise, the key of the method that declares reads only if the client knows of rules that need them. */
+export const WITH_READS = Symbol("with reads");
 
 /** Speaks to nodes of one network, by their URLs. Reads are linearizable, whichever node answers. */
 export class Client {
@@ -185,6 +208,7 @@ export class Client {
   #expiryBasis: Promise<void> | undefined;
   #expiryBasisUntil = 0;
   #isImpatient = false;
+  #reading = new ReadingNamespaces();
 
   /** Where one of several nodes does not answer, the next is asked. */
   constructor(nodes: string | string[], { key, network, genesis, token, timeoutMs = 20_000 }: Options = {}) {
@@ -229,7 +253,7 @@ export class Client {
     const [key, genesis, timeoutMs] = [this.#key, this[VERIFIER].network, this.#timeoutMs];
     const copy = new Client(this.#nodes, { ...(key && { key }), ...(genesis && { genesis }), timeoutMs });
     Object.assign(copy.#headers, this.#headers);
-    [copy.#network, copy.#isImpatient] = [this.#network, true];
+    [copy.#network, copy.#isImpatient, copy.#reading] = [this.#network, true, this.#reading];
     return copy;
   }
 
@@ -252,7 +276,7 @@ export class Client {
   /** Who takes part: organisations, nodes, members, namespaces. */
   async network(): Promise<{ network: string; name: string } & Record<string, unknown>> {
     const network = await this.#json("/v1/network");
-    this.#lifetimeMs = defaultLifetime(network);
+    this.#lifetimeMs = defaultLifetime(this.#reading.note(network));
     return network;
   }
 
@@ -291,7 +315,7 @@ export class Client {
     for (const node of [...this.#nodes]) {
       try {
         const response = await this.#open(node, "/v1/network", {}, undefined, {}, PROBE_MS);
-        return defaultLifetime(decodeObject(await readWhole(response, PROBE_MS)));
+        return defaultLifetime(this.#reading.note(decodeObject(await readWhole(response, PROBE_MS))));
       } catch {
         continue;
       }
@@ -300,7 +324,7 @@ export class Client {
   }
 
   async #sign(operations: Operation[], { memo = "", lifetimeMs }: Signing): Promise<Uint8Array> {
-    if (lifetimeMs !== undefined && !Number.isFinite(lifetimeMs)) throw new TypeError("lifetimeMs must be a number");
+    checkLifetime(lifetimeMs);
     if (this.#key === undefined) throw new Error("to sign, a client needs a key: new Client(url, { key })");
     this.#network ??= (await this.network()).network;
     const body = {
@@ -315,24 +339,64 @@ export class Client {
     return signTransaction(body, this.#key);
   }
 
-  /** Signs and sends. */
+  /**
+   * Signs and sends. The keys that rules read are declared, and the transaction is signed again if one of them appears
+   * or disappears meanwhile.
+   */
   async submit(operations: Operation | Operation[], options: Submitting = {}): Promise<Result> {
-    const several = checkedOperations(operations);
-    for (const backoff = new Backoff(options.lockTimeoutMs ?? PATIENCE); ;) {
+    // Copied, because the caller may reuse its buffers while the reads are being declared.
+    const several = deepCopy(checkedOperations(operations));
+    checkLifetime(options.lifetimeMs);
+    let undeclared: { error: Failed; content: string } | undefined;
+    for (let backoff = new Backoff(options.lockTimeoutMs ?? PATIENCE), declarations = 1; ;) {
+      if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
+      if (this.#key !== undefined) this.#network ??= (await this.network()).network;
+      // A caller that does not wait would never learn of new rules from a failure.
+      const declared = await this[WITH_READS](several, options.wait === "none");
+      // Some keys cannot be declared, such as an empty one.
+      if (undeclared && undeclared.content === contentOf(declared)) throw undeclared.error;
       try {
-        return await this.#submitOnce(several, options);
+        return await this.#submitOnce(declared, options);
       } catch (error) {
-        if (!(error instanceof Failed && error.detail === "locked" && (await backoff.wait()))) throw error;
+        if (!(error instanceof Failed)) throw error;
+        const { detail, operation } = error;
+        undeclared = detail === "undeclared_read" ? { error, content: contentOf(declared) } : undefined;
+        const isOutdated = operation !== null && needsOtherReads(error.result, operation, several.length);
+        if (isOutdated && declarations < MOST_DECLARATIONS) {
+          declarations += 1;
+          if (detail) this.#reading.add(operation[1].namespace);
+        } else if (!(detail === "locked" && (await backoff.wait()))) throw error;
         // Another transaction cannot write twice only if this one has really failed.
-        const result = await this[VERIFIER].confirm(error.result, backoff.remainingMs);
+        const result = await this[VERIFIER].confirm(error.result, isOutdated ? PATIENCE : backoff.remainingMs);
         if (result === null) throw error;
         if (result.status === "applied") return result;
       }
     }
   }
 
+  /**
+   * The operations, followed by a `require` for each other key that rules read on the current state. Pass them to
+   * `sign`; `submit` does this by itself.
+   */
+  async declareReads(operations: Operation | Operation[]): Promise<Operation[]> {
+    const [given, sender] = [checkedOperations(operations), this.publicKey];
+    if (sender === undefined) throw new Error("to declare reads, a client needs a key: new Client(url, { key })");
+    try {
+      return [...given, ...requiresOf(await this.#json(TRY_RULES, {}, dryRunRequest(sender, given)))];
+    } catch (error) {
+      // An older node has no rules. The other causes are better explained by the refusal of the transaction.
+      const ignored = ["no_route", "unknown_member", "invalid_request", "too_large"];
+      if (error instanceof Refused && ignored.includes(error.code)) return given;
+      throw error;
+    }
+  }
+
+  async [WITH_READS](operations: Operation[], isBlind = false): Promise<Operation[]> {
+    const mayRead = await this.#reading.cover(operations, isBlind, () => this.#probe());
+    return mayRead ? this.declareReads(operations) : operations;
+  }
+
   async #submitOnce(several: Operation[], options: Submitting): Promise<Result> {
-    if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
     const signed = await this.#sign(several, options);
     const lifetimeMs = this.#lifetimeMs ?? LIFETIME_MS;
     try {
@@ -590,6 +654,7 @@ export class Client {
     hasArrived = false,
   ): Promise<T> {
     let lacking = 0;
+    const isTransaction = body !== undefined && path !== TRY_RULES;
     const untrusted = new Set<string>();
     const [rotation, failures] = [this.#rotation(), new Map<string, string>()];
     for (let attempts = 1, deadline = Date.now() + PATIENCE; ; attempts += 1) {
@@ -605,7 +670,7 @@ export class Client {
         if (isMalformed) untrusted.add(node);
         isLacking = error instanceof Refused && error.code === "not_known_here";
         if (isLacking) lacking += 1;
-        if (body !== undefined && this.#isImpatient && error instanceof Refused) {
+        if (isTransaction && this.#isImpatient && error instanceof Refused) {
           // `Shards` would sign again after these refusals, although the node has the transaction.
           if (isPassing(error) || isLacking || ["locked", "wrong_shard"].includes(error.code)) {
             hasArrived ||= this[VERIFIER].isEnabled;
@@ -613,9 +678,9 @@ export class Client {
           }
         }
         // Silent nodes can use up the time. Every node still gets one attempt.
-        const isHurried = this.#isImpatient && !(body !== undefined && hasArrived);
+        const isHurried = this.#isImpatient && !(isTransaction && hasArrived);
         // An attempt that is still pending at the deadline would turn a refusal into an unknown outcome.
-        const reserveMs = body !== undefined && !hasArrived ? RESEND_RESERVE_MS : 0;
+        const reserveMs = isTransaction && !hasArrived ? RESEND_RESERVE_MS : 0;
         const isOver = (isHurried || Date.now() + reserveMs > deadline) && attempts >= this.#nodes.length;
         const isFinal = this.#trustsNone(untrusted, node, error) || !(isMalformed || isPassing(error)) || isOver;
         if (isLacking ? lacking === this.#nodes.length : isFinal) {
@@ -623,7 +688,7 @@ export class Client {
             // The last node's failure must not hide those of the others. A `DOMException` has no setter for this.
             Object.defineProperty(error, "message", { value: [...failures.values()].join("; ") });
           }
-          throw body !== undefined && hasArrived ? new Unsettled(body, { cause: error }) : error;
+          throw isTransaction && hasArrived ? new Unsettled(body, { cause: error }) : error;
         }
       }
       this.#leave(node);
@@ -660,8 +725,9 @@ export class Client {
       return value === undefined ? [] : [`${name}=${encodeURIComponent(value)}`];
     });
     const sign = given.length === 0 ? "" : path.includes("?") ? "&" : "?";
+    const contentType = path === TRY_RULES ? "application/json" : "application/octet-stream";
     const init = {
-      headers: { ...this.#headers, ...headers, ...(body && { "Content-Type": "application/octet-stream" }) },
+      headers: { ...this.#headers, ...headers, ...(body && { "Content-Type": contentType }) },
       ...(body && { method: "POST", body: body as Uint8Array<ArrayBuffer> }),
       // After a redirect to a closed port, a transaction would seem never to have left this process.
       ...(body && this[VERIFIER].isEnabled && { redirect: "manual" as const }),
@@ -681,6 +747,10 @@ export class Client {
     });
     throw new Refused(response.status, problemOf(problem, node, response));
   }
+}
+
+function checkLifetime(lifetimeMs: number | undefined): void {
+  if (lifetimeMs !== undefined && !Number.isFinite(lifetimeMs)) throw new TypeError("lifetimeMs must be a number");
 }
 
 /** A minute, or half the network's limit if that is less. Older nodes do not report the limit. */

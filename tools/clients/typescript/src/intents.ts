@@ -12,7 +12,8 @@ import { type Operation, hash, readHeader } from "./ledger.js";
 import { put, remove, toBytes } from "./operations.js";
 import { readGovernance } from "./policies.js";
 import { StateProof } from "./proof.js";
-import type { Data, Result } from "./responses.js";
+import type { Data, RefusingRule, Result } from "./responses.js";
+import { describeRule } from "./rules.js";
 import type { Decision, Status } from "./steps.js";
 import { DecisionRecord, Intent, LinkRecord, SignedIntent, StatusRecord, Step } from "./steps.js";
 
@@ -44,10 +45,11 @@ export class Aborted extends Failed {
     readonly intent: string,
     detail: string,
     decision: Result,
+    rule: RefusingRule | null = null,
   ) {
     const reason = ["no_grant", "read_only"].includes(detail) ? "not_permitted" : "requirement_failed";
-    super({ ...decision, status: "failed", reason, detail });
-    this.message = `intent ${intent} was aborted, and had no effect: ${detail}`;
+    super({ ...decision, status: "failed", reason, detail, ...(rule && { rule }) });
+    this.message = `intent ${intent} was aborted, and had no effect: ${rule ? describeRule(rule) : detail}`;
   }
 }
 
@@ -70,6 +72,7 @@ interface Party extends Leg {
 interface Progress {
   status: Status[0] | null;
   refusal: string | null;
+  rule?: RefusingRule;
   decision: Decision | null;
   height: string;
 }
@@ -84,6 +87,7 @@ export class IntentRun {
   #decision: Decision | null = null;
   #decidedBy: Result | null = null;
   #refusal: string | null = null;
+  #rule: RefusingRule | null = null;
   #isExpired = false;
   #mayHaveArrived = false;
 
@@ -119,8 +123,9 @@ export class IntentRun {
         const decision = this.#decision;
         await all(this.#parties.map((party) => this.#finish(party, decision)));
         const decidedBy = this.#decidedBy ?? (await this.#findDecision());
+        const refusal = this.#refusal ?? "intent_expired";
         // Built here, so that a `TypeError` from a malformed response cannot pass for an intent that was never sent.
-        result = decision === "commit" ? decidedBy : new Aborted(this.id, this.#refusal ?? "intent_expired", decidedBy);
+        result = decision === "commit" ? decidedBy : new Aborted(this.id, refusal, decidedBy, this.#rule);
       } catch (error) {
         if (!this.#mayHaveArrived) throw error;
         const isOutdated = error instanceof Failed && !PERMANENT.includes(error.detail ?? "");
@@ -163,7 +168,7 @@ export class IntentRun {
         const code = error instanceof Failed ? error.detail : null;
         if (code === null || ["intent_known", "not_signed"].includes(code)) throw error;
         await this.#setStatus(party, ["refuse", { signed, code }], ["refused", code], []);
-        this.#refusal = code;
+        [this.#refusal, this.#rule] = [code, (error as Failed).rule];
       }
     }
   }
@@ -203,6 +208,7 @@ export class IntentRun {
       [party.status, party.height] = [found.status, found.height];
       this.#decision ??= found.decision;
       this.#refusal ??= found.refusal;
+      this.#rule ??= found.rule ?? null;
     }
   }
 

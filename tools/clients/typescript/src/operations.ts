@@ -84,7 +84,7 @@ export function copyBatch(transactions: Iterable<Operation | Operation[]>): Oper
 }
 
 /** `structuredClone` would copy the whole buffer behind each `Uint8Array`, however large. */
-function deepCopy<T>(value: T): T {
+export function deepCopy<T>(value: T): T {
   if (typeOf(value) === "Uint8Array") return new Uint8Array(value as Uint8Array) as T;
   if (Array.isArray(value)) return value.map(deepCopy) as T;
   if (typeOf(value) !== "Object") return value;

@@ -102,7 +102,7 @@ export class OwnedKeys {
     try {
       return await this.client.submit(await this.operations.put(key, value, options), options);
     } catch (error) {
-      if (!(error instanceof Failed) || error.operation?.[0] !== "require") throw error;
+      if (!(error instanceof Failed) || error.failedOperation !== 0 || error.operation?.[0] !== "require") throw error;
       const result = await this.client[VERIFIER].confirm(error.result);
       if (result === null) throw error;
       if (result.status === "applied") return result;

@@ -66,8 +66,16 @@ export interface Result {
   /** If a policy refused the transaction, the stable code of the cause. */
   detail?: string;
   detail_message?: string;
+  rule?: RefusingRule;
   /** A failed transaction has them too. */
   instructions?: Instruction[];
+}
+
+/** The rule that refused a transaction. A node without the history of its block may know only the name. */
+export interface RefusingRule {
+  namespace: string | null;
+  name: string;
+  message: string | null;
 }
 
 export type Policy = "write-once" | "owned" | "assets";

@@ -10,6 +10,7 @@ type Shape = ((value: unknown) => boolean) | [Shape] | { [field: string]: Shape 
 
 const text = (value: unknown) => typeof value === "string";
 const data = (value: unknown) => text(value) || value instanceof Uint8Array;
+const flag = (value: unknown) => typeof value === "boolean";
 const matching = (pattern: RegExp) => (value: unknown) => text(value) && pattern.test(value);
 const number = matching(/^\d{1,20}$/);
 const page = { height: number, next: (value: unknown) => value === null || text(value) };
@@ -17,6 +18,7 @@ const page = { height: number, next: (value: unknown) => value === null || text(
 /** The fields that the client relies on, by route. The first match counts. */
 const SHAPES: [RegExp, Shape][] = [
   [/^POST \/v1\/transactions$/, { id: text, status: matching(/^(applied|failed|pending)$/) }],
+  [/^POST \/v1\/rules\/try$/, { reads: [{ namespace: text, key: data, present: flag }] }],
   [/^GET \/v1\/transactions\/[^/]+$/, { id: text, status: text }],
   [/^GET \/v1\/network$/, { network: matching(/^[0-9a-f]{64}$/) }],
   [/^GET \/v1\/blocks$/, { blocks: [{ time: number }] }],

@@ -1,6 +1,6 @@
 /** A client for a sharded namespace, whose keys are spread over linked ledgers. */
 
-import { Client, Failed, Refused, VERIFIER } from "./client.js";
+import { Client, Failed, Refused, VERIFIER, WITH_READS } from "./client.js";
 import { compare, fromHex, toHex } from "./encoding.js";
 import { Aborted, InDoubt, IntentRun, type Leg } from "./intents.js";
 import type { Operation } from "./ledger.js";
@@ -8,6 +8,7 @@ import { checkedNamespace, checkedOperations, put, remove, toBytes, toData } fro
 import type { Change, Data, Entry, Result } from "./responses.js";
 import { ALL_BUCKETS, type Ring, bucketOf, decodeBuckets, encodeBuckets, storedKey, tagOf } from "./ring.js";
 import { type RouteOptions, Routes, type Shard, type Table } from "./routes.js";
+import { MOST_DECLARATIONS, contentOf } from "./rules.js";
 import type { SubmitOptions } from "./submit.js";
 
 const LONGEST_VALUE = 128 * 1024;
@@ -15,6 +16,10 @@ const PAGE_SIZE = 1000;
 
 /** Whether `Routes.retry` has the operations signed again after this failure. */
 const isTemporary = ({ detail }: Failed): boolean => detail === "locked" || detail === "wrong_shard";
+
+const withReads = (legs: Leg[]): Promise<Leg[]> =>
+  Promise.all(legs.map(async (leg) => ({ ...leg, operations: await leg.client[WITH_READS](leg.operations) })));
+const contentOfLegs = (legs: Leg[]): string => contentOf(legs.flatMap(({ operations }) => operations));
 
 export type ShardOptions = RouteOptions;
 
@@ -188,16 +193,27 @@ export class Shards {
   }
 
   async #applyAsIntent(legs: Leg[], { memo, wait }: SubmitOptions): Promise<Written | Aborted> {
-    const [run, timeoutMs] = [await IntentRun.sign(legs, memo), this.#routes.timeoutMs];
-    const shard = await this.#routes.shard(run.home.network);
-    try {
-      const result = await run.run(timeoutMs);
-      if (wait !== "certified" || (await run.confirmDecision(timeoutMs))) return { shard, result, intent: run.id };
-    } catch (error) {
-      if (error instanceof Aborted && !(isTemporary(error) && (await run.confirmDecision(timeoutMs)))) return error;
-      throw error;
+    const { timeoutMs } = this.#routes;
+    for (let declared = await withReads(legs), declarations = 1; ; declarations += 1) {
+      const run = await IntentRun.sign(declared, memo);
+      const shard = await this.#routes.shard(run.home.network);
+      try {
+        const result = await run.run(timeoutMs);
+        if (wait !== "certified" || (await run.confirmDecision(timeoutMs))) return { shard, result, intent: run.id };
+        throw new InDoubt(run.id, "no node has proven its commit");
+      } catch (error) {
+        if (!(error instanceof Aborted) || (isTemporary(error) && (await run.confirmDecision(timeoutMs)))) throw error;
+        const [isUndeclared, previous] = [error.detail === "undeclared_read", contentOfLegs(declared)];
+        const mayBeOutdated = isUndeclared || (error.detail === "condition_failed" && previous !== contentOfLegs(legs));
+        if (!mayBeOutdated || declarations === MOST_DECLARATIONS) return error;
+        // The proof comes first, because `Routes.retry` also signs again if the requests below fail.
+        if (!(await run.confirmDecision(timeoutMs))) return error;
+        if (isUndeclared) await Promise.all(legs.map(({ client }) => client.network())); // tells them about new rules
+        declared = await withReads(legs);
+        // A refusal does not name its condition. If the reads are the same, it was one of the caller's.
+        if (contentOfLegs(declared) === previous) return error;
+      }
     }
-    throw new InDoubt(run.id, "no node has proven its commit");
   }
 
   /** Pages that cover each of the buckets exactly once. It waits for buckets that are moving. */

@@ -87,6 +87,7 @@ export class Verifier {
     if (status !== result.status || outcome.reason !== result.reason) {
       delete proven.detail;
       delete proven.detail_message;
+      delete proven.rule;
     }
     return proven;
   }

@@ -12,7 +12,7 @@ import quipu
 from quipu import verify
 from quipu._instructions import decode_puts
 from quipu.policies import read_governance
-from quipu.responses import Data, Operation, Result
+from quipu.responses import Data, Operation, RefusingRule, Result
 
 _SYSTEM = "quipu.system"
 _LIFETIME_MS = 60_000
@@ -34,12 +34,15 @@ class Aborted(quipu.Failed):
 
     `result` has the id and the position of the transaction that recorded the decision."""
 
-    def __init__(self, intent: str, detail: str, decision: Result) -> None:
+    def __init__(self, intent: str, detail: str, decision: Result, rule: RefusingRule | None = None) -> None:
         result = decision.copy()
         result["status"], result["detail"] = "failed", detail
         result["reason"] = "not_permitted" if detail in ("no_grant", "read_only") else "requirement_failed"
+        if rule:
+            result["rule"] = rule
         super().__init__(result)
-        self.intent, self.args = intent, (f"intent {intent} was aborted, and had no effect: {detail}",)
+        cause = quipu._describe_rule(rule) if rule else detail
+        self.intent, self.args = intent, (f"intent {intent} was aborted, and had no effect: {cause}",)
 
 
 class IntentRun:
@@ -64,6 +67,7 @@ class IntentRun:
         self._decision: str | None = None
         self._decided_by: Result | None = None
         self._refusal: str | None = None
+        self._rule: RefusingRule | None = None
         self._is_expired = self._may_have_arrived = False
 
     def run(self, timeout: float) -> Result:
@@ -88,7 +92,7 @@ class IntentRun:
                     raise InDoubt(self.id, error) from error
                 is_stale = True
         if self._decision != "commit":
-            raise Aborted(self.id, self._refusal or "intent_expired", result)
+            raise Aborted(self.id, self._refusal or "intent_expired", result, self._rule)
         return result
 
     def confirm_decision(self, timeout: float) -> bool:
@@ -125,7 +129,7 @@ class IntentRun:
                 if failed.detail in (None, "intent_known", "not_signed"):
                     raise
                 self._set_status(network, ("refuse", (self._signed, failed.detail)), ("refused", failed.detail), [])
-                self._refusal = failed.detail
+                self._refusal, self._rule = failed.detail, failed.rule
 
     def _decide(self) -> None:
         if self._decision:
@@ -160,6 +164,7 @@ class IntentRun:
             if found := self._clients[network].find(f"/v1/intents/{self.id}"):
                 self._statuses[network], self._heights[network] = found["status"], found["height"]
                 self._decision, self._refusal = self._decision or found["decision"], self._refusal or found["refusal"]
+                self._rule = self._rule or found.get("rule")
 
     def _find_decision(self) -> Result:
         """The transaction of another relayer that recorded the decision."""

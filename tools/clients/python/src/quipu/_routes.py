@@ -240,6 +240,7 @@ class Routes:
         if found["network"] != network:
             raise NoRoute(f"{client.nodes[0]} is a node of network {found['network']}, not {network}; correct its URL")
         client.id = client.id or network
+        client._note_rules(found)
         if needs_genesis:
             client._zero = _fetch_block_zero(hasty, network, found["name"])
         self._hasty[network] = impatient(client)

@@ -82,7 +82,7 @@ class OwnedKeys:
         try:
             return self.client.submit(self.operations.put(key, value, owner), **options)
         except quipu.Failed as failed:
-            if failed.operation is None or failed.operation[0] != "require":
+            if failed.operation is None or (failed.failed_operation, failed.operation[0]) != (0, "require"):
                 raise
             if (result := self.client._confirm(failed.result, quipu.PATIENCE)) is None:
                 raise

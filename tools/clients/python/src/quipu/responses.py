@@ -197,11 +197,20 @@ class Posting(TypedDict):
     original_owner: NotRequired[str | None]
 
 
+class RefusingRule(TypedDict):
+    """The rule that refused a transaction. A node without the history of its block may know only the name."""
+
+    namespace: str | None
+    name: str
+    message: str | None
+
+
 class _PolicyFields(TypedDict, total=False):
-    """Fields of a result that only policies add. A failed transaction has `instructions` too."""
+    """Fields of a result that only policies and rules add. A failed transaction has `instructions` too."""
 
     detail: str
     detail_message: str
+    rule: RefusingRule
     instructions: list[Instruction]
 
 
@@ -278,10 +287,16 @@ class Member(TypedDict):
     roles: list[str]
 
 
+class RulesSummary(TypedDict):
+    count: str
+    reads: bool  # whether a rule calls `get` or `raw`
+
+
 class Namespace(TypedDict):
     name: str
     writers: list[str]
     policy: NotRequired[Policy | None]
+    rules: NotRequired[RulesSummary]
 
 
 class Network(TypedDict):

@@ -9,6 +9,7 @@
 import heapq
 from collections.abc import Iterable, Iterator
 from functools import partial
+from itertools import count
 from typing import Any, NamedTuple, Unpack
 
 import quipu
@@ -183,16 +184,37 @@ class Shards:
         return Written(shard, result, None)
 
     def _apply_as_intent(self, legs: dict[str, list[Operation]], options: Options) -> Written | Aborted:
-        run, timeout = IntentRun(legs, self._routes.client, options.get("memo", b"")), self._routes.timeout
-        try:
-            written = Written(self._routes.shard(run.home), run.run(timeout), run.id)
-        except Aborted as aborted:
-            if aborted.detail in _TEMPORARY and run.confirm_decision(timeout):
-                raise
-            return aborted
+        timeout, reads = self._routes.timeout, self._missing_reads(legs)
+        for declarations in count(1):
+            declared = {network: legs[network] + reads[network] for network in legs}
+            run = IntentRun(declared, self._routes.client, options.get("memo", b""))
+            try:
+                written = Written(self._routes.shard(run.home), run.run(timeout), run.id)
+                break
+            except Aborted as aborted:
+                if aborted.detail in _TEMPORARY and run.confirm_decision(timeout):
+                    raise
+                is_undeclared = aborted.detail == "undeclared_read"
+                may_be_outdated = is_undeclared or aborted.detail == "condition_failed" and any(reads.values())
+                # The proof comes first, because `Routes.retry` also signs again if the requests below fail.
+                if not (may_be_outdated and declarations < quipu._MOST_DECLARATIONS and run.confirm_decision(timeout)):
+                    return aborted
+                for network in legs if is_undeclared else ():
+                    self._routes.client(network).network()  # which tells the client about new rules
+                # A refusal does not name its condition. If the reads are the same, it was one of the caller's.
+                previous, reads = reads, self._missing_reads(legs)
+                if reads == previous:
+                    return aborted
         if options.get("wait") == "certified" and not run.confirm_decision(timeout):
             raise InDoubt(run.id, "no node has proven its commit")
         return written
+
+    def _missing_reads(self, legs: dict[str, list[Operation]]) -> dict[str, list[Operation]]:
+        reads = {}
+        for network, operations in legs.items():
+            client = self._routes.client(network)
+            reads[network] = client._missing_reads(operations) if client._may_read(operations) else []
+        return reads
 
     def _scan(self, prefix: bytes, end: bytes | None, reverse: bool) -> Iterator[ShardEntry]:
         query = {"prefix": prefix, "end": end, "reverse": "true" if reverse else None, "limit": _PAGE_SIZE}
