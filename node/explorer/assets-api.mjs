@@ -18,8 +18,8 @@ import { Refused, get } from "./api.js";
  *   original_owner: string | null,
  * }} Posting
  * @typedef {{id: string, from: string, to: string, amount: string, deadline: string, version: {height: string}}} Hold
- * @typedef {{level: string, policies: Map<string, string>, sharded: string[]}} Governance The policies are keyed by
- *   namespace.
+ * @typedef {{level: string, policies: Map<string, string>, sharded: string[], ruled: string[]}} Governance
+ *   `ruled` has the namespaces with rules. The policies are keyed by namespace.
  */
 
 /** Rows on a page of a list. */
@@ -96,10 +96,10 @@ async function getOr(route, fallback, signal) {
  * @returns {Promise<Governance>}
  */
 export async function governance(signal) {
-  /** @type {{level: string, policies: {namespace: string, policy: string}[], sharded?: string[]}} */
+  /** @type {{level: string, policies: {namespace: string, policy: string}[], sharded?: string[], ruled?: string[]}} */
   const initial = { level: "0", policies: [] };
-  const { level, policies, sharded = [] } = await getOr(`/v1/governance?${LOCAL}`, initial, signal);
-  return { level, sharded, policies: new Map(policies.map(({ namespace, policy }) => [namespace, policy])) };
+  const { level, policies, sharded = [], ruled = [] } = await getOr(`/v1/governance?${LOCAL}`, initial, signal);
+  return { level, sharded, ruled, policies: new Map(policies.map(({ namespace, policy }) => [namespace, policy])) };
 }
 
 /**

@@ -5,6 +5,7 @@ import { data, el, facts, hash, number, plural, row, section, table, time, whole
 import { instructionList } from "./instructions.mjs";
 import { blockHash, fromHex } from "./proof.js";
 import { operationList, senderView } from "./provenance.js";
+import { refusingRuleView } from "./rules.mjs";
 import { stepView } from "./steps.mjs";
 
 const KINDS = { opening: "election", transactions: "transactions", membership: "membership" };
@@ -41,8 +42,9 @@ function holds({ kind, height, count, failed, certificate }) {
   ];
 }
 
-export function outcome({ status, reason, detail_message: detail }) {
+export function outcome({ status, reason, detail_message: detail, rule, height }) {
   if (status === "applied") return el("span", { class: "good" }, "applied");
+  if (rule) return el("span", { class: "bad", title: reason }, "refused: ", refusingRuleView(rule, height));
   if (status === "failed" && detail) return el("span", { class: "bad", title: reason }, `refused: ${detail}`);
   if (status === "failed") return el("span", { class: "bad", title: reason }, `failed: ${REASONS[reason] ?? reason}`);
   return el("span", { class: "quiet" }, status ?? "not executed yet");

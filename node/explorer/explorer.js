@@ -13,6 +13,7 @@ import { showIntent, showLinks } from "./intents.mjs";
 import { showKey, showKeys } from "./keys.js";
 import { showMember, showMembers, showNodes } from "./members.js";
 import { showInstruction } from "./payment.mjs";
+import { showRules } from "./rules.mjs";
 import { search, showFound } from "./search.js";
 import { loadSharded } from "./shards.mjs";
 import { inDoubtNote } from "./steps.mjs";
@@ -25,6 +26,7 @@ const PAGES = {
   transaction: showTransaction,
   keys: showKeys,
   key: showKey,
+  rules: showRules,
   assets: showAssets,
   asset: showAsset,
   account: showAccount,
@@ -41,6 +43,7 @@ const MENU = {
   block: "blocks",
   transaction: "blocks",
   key: "keys",
+  rules: "keys",
   asset: "assets",
   account: "assets",
   instruction: "assets",

@@ -7,6 +7,7 @@ import { data, el, facts, hash, number, plural, section, table, time, wholeHash,
 import { accountLink, instructionWords } from "./instructions.mjs";
 import { Interpreter } from "./meaning.mjs";
 import { operationSummary, senderView } from "./provenance.js";
+import { refusingRuleView } from "./rules.mjs";
 import { plainKey, shardPart, shardedNamespaces } from "./shards.mjs";
 import { intentLink, refusalView, stepView } from "./steps.mjs";
 
@@ -104,7 +105,7 @@ export async function showLinks(place, signal, ...parts) {
 export async function showIntent(place, signal, ...parts) {
   const id = encodeURIComponent(decodeAddress(parts, 1)[0].toLowerCase());
   const [intent, ledgers] = await Promise.all([get(`/v1/intents/${id}?${LOCAL}`, signal), loadLedgers(signal)]);
-  const { status, refusal, decision } = intent;
+  const { status, refusal, decision, rule } = intent;
   /** @type {OpenIntent | null} */
   const open = intent.open;
   const [steps] = await Promise.all([stepTable(id, signal), explain(open ? [open] : [], ledgers, signal)]);
@@ -117,7 +118,7 @@ export async function showIntent(place, signal, ...parts) {
       "p",
       { class: open ? "lead warn" : "lead" },
       status === null ? "decided by this ledger" : (STATUSES[status] ?? status),
-      refusal !== null && [": ", refusalView(refusal)],
+      refusal !== null && [": ", rule ? refusingRuleView(rule) : refusalView(refusal)],
     ),
     facts(
       ["Id", wholeHash(id)],

@@ -7,6 +7,7 @@ import { historySections } from "./history.js";
 import { Interpreter } from "./meaning.mjs";
 import { ownerSection, policyNote } from "./policies.mjs";
 import { senderView, versionText } from "./provenance.js";
+import { ruleList, rulesNote } from "./rules.mjs";
 import { isSharded, plainKey, readKey, scan, shardNote, storedAddress } from "./shards.mjs";
 import { inDoubtNote } from "./steps.mjs";
 import { storedView, valueView } from "./value.js";
@@ -67,6 +68,7 @@ export async function showKeys(place, signal, namespace, prefix = "", at = "", a
     el("h1", {}, "Keys"),
     form,
     policyNote(interpreter, namespace),
+    interpreter.ruled.includes(namespace) && rulesNote(namespace),
     shardNote([namespace]),
     !exists && noNamespace(namespace, entries.length > 0),
     (exists || entries.length > 0) && keyTable(entries, after || next !== null ? "No keys on this page." : none),
@@ -144,10 +146,12 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
     el("p", { class: "quiet over" }, "Key in ", el("a", { href: `#/keys/${namespace}` }, namespace)),
     meaning.key ? el("h1", {}, meaning.key) : el("h1", { class: "key" }, data(shown)),
     policyNote(interpreter, namespace),
+    interpreter.ruled.includes(namespace) && rulesNote(namespace),
     inDoubtNote(inDoubt, "key"),
     now
       ? [
           el("div", { class: "current" }, meaning.value ? storedView(meaning.value, now.value) : valueView(now.value)),
+          meaning.rules && ruleList(meaning.rules),
           el(
             "p",
             { class: "quiet written" },

@@ -3,7 +3,7 @@
 import { find, get, network } from "./api.js";
 import { statusView } from "./asset-tables.mjs";
 import { LOCAL, assetRoute, governance, instructionRoute } from "./assets-api.mjs";
-import { data, el } from "./dom.js";
+import { data, el, plural } from "./dom.js";
 import { accountLink, amountView, assetLink, instructionLink, instructionWords } from "./instructions.mjs";
 import { decode, formatUnits, ownerText } from "./records.mjs";
 
@@ -39,11 +39,13 @@ export class Interpreter {
   #policyRecords = new Map();
 
   /**
-   * @param {Map<string, string>} policies
+   * @param {import("./assets-api.mjs").Governance} governance
    * @param {Parameters<typeof ownerText>[1]} membership
    * @param {AbortSignal} signal
    */
-  constructor(policies, membership, signal) {
+  constructor({ policies, ruled }, membership, signal) {
+    /** The namespaces that have rules. */
+    this.ruled = ruled;
     this.#policies = policies;
     this.#membership = membership;
     this.#signal = signal;
@@ -54,8 +56,8 @@ export class Interpreter {
    * @returns {Promise<Interpreter>}
    */
   static async load(signal) {
-    const [{ policies }, membership] = await Promise.all([governance(signal), network()]);
-    return new Interpreter(policies, membership, signal);
+    const [current, membership] = await Promise.all([governance(signal), network()]);
+    return new Interpreter(current, membership, signal);
   }
 
   /**
@@ -134,9 +136,14 @@ export class Interpreter {
     if (kind === "controls" && value === "" && this.#policies.get(name) === "assets") {
       return { value: words(`issuers in ${name} may ${powers}`) };
     }
-    const request = kind === "request" && value !== null && decode("controlsRequest", value);
-    if (!request) return {};
-    return { value: words("request to let issuers in ", data(request.namespace), ` ${powers}, for ever`) };
+    const fields = ["request", "rules"].includes(kind) && value !== null && decode(kind, value);
+    if (!fields) return {};
+    const { namespace = name, rules } = fields;
+    if (rules) {
+      const list = [plural(rules.length, "rule"), " in ", data(namespace)];
+      return { value: words(kind === "rules" ? list : ["request to set ", ...list, ", replacing any others"]), rules };
+    }
+    return { value: words("request to let issuers in ", data(namespace), ` ${powers}, for ever`) };
   }
 
   /** @type {(account: Account | undefined) => string} */

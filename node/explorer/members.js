@@ -6,9 +6,10 @@ import { findByName, governance } from "./assets-api.mjs";
 import { TRANSACTIONS, transactionCells } from "./blocks.js";
 import { data, el, facts, hash, number, plural, row, section, table, wholeHash } from "./dom.js";
 import { linkMatrix } from "./links.mjs";
+import { rulesLink } from "./rules.mjs";
 
 export async function showMembers(place, signal) {
-  const { level, policies } = await governance(signal);
+  const { level, policies, ruled } = await governance(signal);
   const { organisations, members, nodes, namespaces, membership } = await network();
   const rows = members.map(({ name, organisation, key, roles }) => [
     el("a", { href: to.member(key) }, data(name)),
@@ -42,7 +43,7 @@ export async function showMembers(place, signal) {
         namespaces.map(({ name, writers }) => [
           el("a", { href: `#/keys/${name}` }, name),
           policies.get(name) ?? el("span", { class: "quiet" }, "none"),
-          writers.join(", ") || "nobody",
+          [writers.join(", ") || "nobody", ruled.includes(name) && [", subject to ", rulesLink(name)]],
         ]),
       ),
     ),

@@ -9,8 +9,10 @@ import { plainKey } from "./shards.mjs";
  * @typedef {string | {hex: string}} Bytes
  * @typedef {{height: string, position: string}} Version
  * @typedef {"absent" | "present" | {version?: Version, value?: Bytes | null}} Condition
- * @typedef {{key?: HTMLElement, value?: HTMLElement, absence?: string, isGuardKey?: boolean}} Meaning A binary key and
- *   its value in words, if known; what it means if the key has no value; and whether guards of assets require the key.
+ * @typedef {import("./records.mjs").Rule} Rule
+ * @typedef {{key?: HTMLElement, value?: HTMLElement, absence?: string, isGuardKey?: boolean, rules?: Rule[]}} Meaning
+ *   A binary key and its value in words, if known; what it means if the key has no value; whether guards of assets
+ *   require the key; and the rules in the value.
  * @typedef {{kind: string, namespace: string, key: Bytes, condition?: Condition, meaning?: Meaning}} Operation
  * @typedef {{sender: string | null, member: string | null, organisation: string | null}} Sender
  */

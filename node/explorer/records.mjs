@@ -1,6 +1,6 @@
 /**
- * Decodes the keys and values of assets namespaces and of companions, by sections 21 and 25 of `ledger/FORMAT.md`. The
- * routes for keys, histories and operations return them as bytes.
+ * Decodes the keys and values of assets namespaces and of companions, and lists of rules, by sections 21, 25 and 26 of
+ * `ledger/FORMAT.md`. The routes for keys, histories and operations return them as bytes.
  */
 
 import { fromHex } from "./proof.js";
@@ -11,10 +11,11 @@ import { Source } from "./signed.js";
  * @typedef {import("./provenance.js").Bytes} Bytes
  * @typedef {{kind: "member" | "organisation", name: string}} Owner
  * @typedef {{owner: Owner, label: string | null}} Account
+ * @typedef {{name: string, prefix: Bytes, on: string[], check: Bytes, message: Bytes}} Rule
  * @typedef {{
  *   kind?: string, asset?: string, owner?: Owner, id?: string, hold?: string, account?: Account, from?: Account,
  *   to?: Account, units?: string, deadline?: string, decimals?: string, cap?: string | null, available?: string,
- *   held?: string, status?: string, original?: Fields, namespace?: string,
+ *   held?: string, status?: string, original?: Fields, namespace?: string, rules?: Rule[],
  * }} Fields The fields of a key or a value. Its type decides which of them it has.
  */
 
@@ -22,8 +23,9 @@ import { Source } from "./signed.js";
 const AMOUNT_BITS = 133n;
 const MAX_DECIMALS = 18;
 const STATUSES = ["debits_frozen", "frozen", "closed"].map((status) => () => status);
-/** The tag of the governance action. */
-const ALLOW_CONTROLS = "6";
+/** The tags of the governance actions. */
+const [ALLOW_CONTROLS, SET_RULES] = ["6", "7"];
+const MAX_RULES = 64;
 
 /** @type {<T>(source: Source, ...variants: (() => T)[]) => T} */
 function variant(source, ...variants) {
@@ -100,17 +102,33 @@ const takeOver = (source) => ({
 });
 
 /** @type {(source: Source) => Fields} */
-function controlsRequest(source) {
+function rules(source) {
+  const length = Number(source.number());
+  if (length > MAX_RULES) throw new Error("A list has too many rules.");
+  const rule = () => {
+    const [label, prefix, [bits]] = [name(source), source.data(), source.take(1)];
+    const on = ["create", "update", "delete"].filter((_, index) => bits & (1 << index));
+    return { name: label, prefix, on, check: source.data(), message: source.data() };
+  };
+  return { rules: Array.from({ length }, rule) };
+}
+
+/**
+ * A governance request that sets rules, or else one that allows controls.
+ * @type {(source: Source) => Fields}
+ */
+function request(source) {
   source.take(32); // network
   source.number(); // sequence
   source.number(); // expiry
-  if (source.number() !== ALLOW_CONTROLS) throw new Error("The request has another action.");
-  const namespace = name(source);
+  const action = source.number();
+  if (action !== ALLOW_CONTROLS && action !== SET_RULES) throw new Error("The request has another action.");
+  const fields = { namespace: name(source), ...(action === SET_RULES && rules(source)) };
   for (let approvals = Number(source.number()); approvals > 0; approvals -= 1) {
     source.data(); // organisation
     source.take(64); // signature
   }
-  return { namespace };
+  return fields;
 }
 
 /** @type {Record<string, (source: Source) => Fields>} */
@@ -158,7 +176,8 @@ const READERS = {
   issuer: (source) => ({ account: account(source) }),
   nominee: (source) => ({ account: account(source) }),
   refunded: (source) => ({ units: amount(source) }),
-  controlsRequest,
+  request,
+  rules,
 };
 
 /**

@@ -7,6 +7,7 @@ import { Interpreter } from "./meaning.mjs";
 import { paymentSummary } from "./payment.mjs";
 import { blockHash, climb, fromHex, idOf, isSigned } from "./proof.js";
 import { conditionView, operationSummary, senderView } from "./provenance.js";
+import { ruleList } from "./rules.mjs";
 import { plainKey } from "./shards.mjs";
 import { readHeader, readSigned, same } from "./signed.js";
 import { stepView } from "./steps.mjs";
@@ -101,6 +102,7 @@ function operation({ kind, namespace, key, value, condition, meaning }, index, i
       isFailed && el("strong", { class: "verdict bad" }, "failed"),
     ),
     kind === "put" && (meaning.value ? storedView([caveat, meaning.value], value) : valueView(value)),
+    kind === "put" && meaning.rules && key.startsWith("request/") && ruleList(meaning.rules),
     kind === "require" &&
       el("p", { class: "condition" }, "must ", meaning.value ? ["be: ", meaning.value] : conditionView(condition)),
   );

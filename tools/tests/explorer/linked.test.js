@@ -1,11 +1,11 @@
 /**
- * Links, intents and sharded keys in the explorer. QUIPU_SHARDS is the folder of a network with two shards, and the
- * browser uses the first. See `policies.test.js` for the other variables.
+ * Links, intents, sharded keys and rules in the explorer. QUIPU_SHARDS is the folder of a network with two shards, and
+ * the browser uses the first. See `policies.test.js` for the other variables.
  */
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { mkdirSync, writeFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import test, { after, before } from "node:test";
 
@@ -151,4 +151,65 @@ test("a finished intent is found by its id, and its steps are in words", async (
   await follow(() => page.locator(".lead a").click());
   assert.deepEqual(await texts(".step"), [`commit ${subject}`]);
   assert.match(await main(), /issue of 2\.50 EUR/);
+});
+
+const RULE_NAMES = ["booked-first", "next-status", "order-exists", "four-eyes", "markup"];
+const MARKUP_RULE = `
+[rule.markup]
+prefix = "<img src=x>"
+check = "key == '<img src=x>'"
+message = "<img src=x>\\u202e"`;
+
+function setRules(text) {
+  writeFileSync(join(QUIPU_SHARDS, "rules.toml"), text);
+  quipu("rules", "set", "rules.toml", "--namespace", "default");
+}
+
+test("the rules of a namespace are shown, and so is the request that set them", async () => {
+  setRules(readFileSync(new URL("../../data/trade-rules.toml", import.meta.url), "utf8") + MARKUP_RULE);
+  for (const address of ["/members", "/keys/default", keyAddress(here[0])]) {
+    await visit(address);
+    assert.equal(await click("rules"), "/rules/default");
+  }
+  assert.deepEqual(await texts(".rules strong"), RULE_NAMES);
+  const rules = await texts(".rules li");
+  assert.match(rules[0], /^booked-first on create, delete of keys that begin with shipment\/A shipper .*op == /);
+  if (QUIPU_SCREENSHOTS) await page.screenshot({ path: join(QUIPU_SCREENSHOTS, "rules-390.png"), fullPage: true });
+  await follow(() => page.locator('main a[href^="#/block/"]').click());
+  await follow(() => page.locator('main a[href^="#/transaction/"]').click());
+  assert.match(await main(), /request to set 5 rules in default/);
+  assert.deepEqual(await texts(".rules li"), rules);
+  await click("rules/default");
+  assert.deepEqual(await texts(".rules li"), rules);
+});
+
+test("a refused write and a refused intent name the rule of their time", async () => {
+  let id;
+  assert.throws(
+    () => quipu("tx", "put", here[0], "newer"),
+    ({ stdout }) => Boolean((id = JSON.parse(stdout).id)),
+  );
+  const legs = ["--leg", "shard1", "client", "here.json", "--leg", "shard2", "client", "there.json"];
+  file("here.json", [put(here[0], "newer")]);
+  const refused = quipu("intent", "new", "refused.intent", ...legs).id;
+  quipu("intent", "sign", "refused.intent", "--key", "client.key");
+  assert.throws(() => quipu("intent", "send", "refused.intent"), { status: 6 });
+  setRules("[rule]");
+
+  const cause = "rule 'markup' of namespace default: <img src=x>U+202E";
+  await visit(`/intent/${refused}`);
+  assert.deepEqual(await texts(".lead"), [`refused by this ledger: ${cause}`]);
+  await visit(`/transaction/${id}`);
+  assert.deepEqual(await texts(".lead .bad"), [`refused: ${cause}`]);
+  await follow(() => page.locator('.lead a[href^="#/block/"]').click());
+  assert.deepEqual(await texts("td.outcome"), [`refused: ${cause}`]);
+  await visit(`/transaction/${id}`);
+  await click("markup");
+  assert.deepEqual(await texts(".rules strong"), RULE_NAMES);
+  await follow(() => page.click("a[rel=prev]"));
+  assert.deepEqual(await texts(".empty"), ["No rules."]);
+  await follow(() => page.click("a[rel=next]"));
+  assert.deepEqual(await texts(".rules strong"), RULE_NAMES);
+  await visit("/keys/default");
+  assert.doesNotMatch(await main(), /must pass/);
 });
