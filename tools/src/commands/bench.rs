@@ -19,6 +19,7 @@ mod report;
 mod resources;
 mod schedule;
 mod senders;
+mod shipments;
 mod stats;
 
 use std::path::{Path, PathBuf};
@@ -44,6 +45,7 @@ use quipu_ledger::transaction::SignedTransaction;
 use resources::Executed;
 use senders::Senders;
 use serde_json::Value;
+use shipments::Shipments;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
@@ -181,6 +183,10 @@ pub(crate) struct Bench {
     /// --rate still count transactions.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = count_up_to(limits::MAX_OPERATIONS))]
     operations: u32,
+    /// Put shipments as JSON under `shipment/`, each of which names one of --key-count orders. For `cargo xtask bench
+    /// rules`, which writes those orders.
+    #[arg(long, value_enum, hide = true, conflicts_with_all = ["workload", "operations"])]
+    shipments: Option<Shipments>,
     /// Key distribution for writes and reads (default: fresh for put, zipf for payments, uniform for the other workloads).
     #[arg(long, value_enum)]
     keys: Option<KeyDistribution>,
@@ -478,10 +484,12 @@ impl Bench {
             Some(name) => name.clone(),
             None => hex::encode(quipu_crypto::random::bytes::<4>()?),
         };
-        let space = KeySpace::new(format!("bench/{name}/"), keys, self.key_count, self.zipf_exponent)?;
+        let root = if self.shipments.is_some() { "shipment" } else { "bench" };
+        let space = KeySpace::new(format!("{root}/{name}/"), keys, self.key_count, self.zipf_exponent)?;
         Ok(BenchPlan {
             workload: self.workload,
             asset: None,
+            shipments: self.shipments,
             space,
             operations: u64::from(self.operations),
             namespace: self.namespace()?,

@@ -16,6 +16,7 @@ pub(crate) mod ratios;
 pub(crate) mod read_load;
 mod report;
 mod restart;
+mod rules;
 mod standard;
 pub(crate) mod state_sync;
 mod statements;
@@ -51,6 +52,8 @@ enum Benchmark {
     StateSync(state_sync::StateSyncOptions),
     /// The rate of payments relative to that of plain puts, in interleaved runs on three nodes.
     Payments(payments::PaymentsOptions),
+    /// The rate of puts under the example rules relative to that without rules, in alternating runs on three nodes.
+    Rules(rules::RulesOptions),
     /// The time for a page of a long statement, relative to one of a short statement.
     Statements(Programs),
     /// The size of an archive, and the rates and memory of `archive create`, a Parquet export, `verify` and `audit`.
@@ -91,6 +94,12 @@ enum Benchmark {
         #[arg(long, value_name = "N", default_value_t = 2)]
         threads: u64,
     },
+    /// The time to execute the costliest blocks that rules allow, relative to a block of plain puts of the same size.
+    Costliest {
+        /// Number of rounds.
+        #[arg(long, value_name = "N", default_value = "5")]
+        rounds: NonZeroU64,
+    },
 }
 
 /// The programs to measure.
@@ -117,6 +126,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::ReadLoad(options)) => read_load::run(root, options),
         Some(Benchmark::StateSync(options)) => state_sync::run(root, options),
         Some(Benchmark::Payments(options)) => payments::run(root, options),
+        Some(Benchmark::Rules(options)) => rules::run(root, options),
         Some(Benchmark::Statements(programs)) => statements::run(root, programs),
         Some(Benchmark::Archive(options)) => archive::run(root, options),
         Some(Benchmark::Floor) => run_cargo(root, "run --release --example floor"),
@@ -128,6 +138,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         }) => ledger(format!("throughput {puts} {keys} {memory} {threads}")),
         Some(Benchmark::Ageing { flushes, value_bytes }) => ledger(format!("ageing {flushes} {value_bytes}")),
         Some(Benchmark::Execution { rounds, threads }) => ledger(format!("execution {rounds} {threads}")),
+        Some(Benchmark::Costliest { rounds }) => ledger(format!("costliest {rounds}")),
     }
 }
 

@@ -1,11 +1,12 @@
-//! `cargo xtask demo`: starts three nodes, imports a real data set, makes payments, kills the leader during an import,
-//! verifies the three copies, and detects a flipped byte.
+//! `cargo xtask demo`: starts three nodes, imports a real data set, makes payments, sets rules, kills the leader during
+//! an import, verifies the three copies, and detects a flipped byte.
 //!
 //! Each step prints its command and its output. The demo fails as soon as a step's result is not the expected one.
 
 mod corrupt;
 mod keep;
 pub(crate) mod payments;
+mod rules;
 pub(crate) mod runner;
 
 use std::path::Path;
@@ -24,6 +25,7 @@ use crate::{command, setup};
 const KEY: &str = "libactivemq-java";
 pub(crate) const PACKAGES: &str = "tools/data/debian-packages.ndjson";
 const UPDATES: &str = "tools/data/debian-security-updates.ndjson";
+pub(crate) const RULES: &str = "tools/data/trade-rules.toml";
 const NODES: [&str; 3] = ["node1", "node2", "node3"];
 /// The exit code of `quipu verify` if it finds a problem.
 const VERIFICATION_FAILED: i32 = 3;
@@ -77,6 +79,7 @@ fn run_steps(runner: &Runner) -> anyhow::Result<()> {
     import(runner)?;
     read(runner)?;
     payments::run(runner)?;
+    rules::run(runner)?;
     let killed = kill_the_leader(runner)?;
     restart_node(runner, &killed)?;
     stop(runner)?;

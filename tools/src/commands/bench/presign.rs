@@ -19,6 +19,7 @@ use rayon::iter::{IntoParallelIterator, ParallelIterator};
 use super::Workload;
 use super::keys::{BenchRng, KeySpace};
 use super::payments::{BenchAsset, RankedPayment};
+use super::shipments::Shipments;
 use crate::error::CliError;
 use crate::rpc::signer::TransactionSigner;
 
@@ -68,6 +69,8 @@ pub(super) struct BenchPlan {
     pub(super) namespace: Namespace,
     /// The asset of the `payments` workload, and `None` for the others.
     pub(super) asset: Option<BenchAsset>,
+    /// Set if the values are shipments instead of random bytes.
+    pub(super) shipments: Option<Shipments>,
     pub(super) value_bytes: usize,
     /// The percentage of reads in a mixed workload.
     pub(super) reads: u32,
@@ -145,6 +148,10 @@ impl BenchPlan {
         if self.workload == Workload::Transfer {
             let (from, to) = self.space.sample_pair(rng);
             return UnsignedStep::Ready(BenchStep::Transfer { from, to });
+        }
+        if let Some(shipments) = self.shipments {
+            let puts = shipments.operations(self, number, rng);
+            return UnsignedStep::Puts { number, puts };
         }
         let first = number.saturating_mul(self.operations);
         let mut puts = Vec::with_capacity(usize::try_from(self.operations).unwrap_or_default());
@@ -353,6 +360,7 @@ pub(super) mod tests {
             operations: 1,
             namespace: Namespace::new("default").unwrap(),
             asset: None,
+            shipments: None,
             value_bytes,
             reads: 30,
             seed: 1,

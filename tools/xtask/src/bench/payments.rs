@@ -44,7 +44,7 @@ pub(crate) struct PaymentsOptions {
 
 /// The results of one workload.
 #[derive(Default)]
-struct Results {
+pub(super) struct Results {
     /// The committed transactions a second, by round.
     rates: Vec<f64>,
     /// The transactions that failed or were rejected in any round, by cause.
@@ -52,7 +52,7 @@ struct Results {
 }
 
 impl Results {
-    fn add(&mut self, report: &Value) -> anyhow::Result<()> {
+    pub(super) fn add(&mut self, report: &Value) -> anyhow::Result<()> {
         let rate = Metric::At("/rate").read(report);
         self.rates.push(rate.context("a report has no rate")?);
         for kind in ["failed_by_reason", "rejected_by_reason"] {
@@ -66,7 +66,7 @@ impl Results {
     }
 
     /// The median rate, the median and the range of the ratios to `puts`, and the failures.
-    fn summary(&self, puts: &Self) -> String {
+    pub(super) fn summary(&self, puts: &Self) -> String {
         let ratios = Vec::from_iter(self.rates.iter().zip(&puts.rates).map(|(rate, puts)| rate / puts));
         let failures = self.failures.iter().map(|(cause, count)| format!("{count} {cause}"));
         let failures = failures.collect::<Vec<_>>().join(", ");

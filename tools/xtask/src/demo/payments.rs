@@ -7,7 +7,7 @@ use super::runner::Runner;
 use super::text;
 
 /// The exit code of `quipu` if the ledger refuses a transaction.
-const REFUSED: i32 = 6;
+pub(super) const REFUSED: i32 = 6;
 /// Each organisation and its member.
 const PARTIES: [(&str, &str); 2] = [("bakery", "alice"), ("mill", "bob")];
 /// The options that select the asset.
@@ -77,10 +77,10 @@ fn send(runner: &Runner, member: &str, command: &str, code: i32) -> anyhow::Resu
     runner.show_failing(&[words(command), words(ASSET), vec!["--key", &key]].concat(), code)
 }
 
-fn key_file(runner: &Runner, name: &str) -> String {
+pub(super) fn key_file(runner: &Runner, name: &str) -> String {
     runner.in_network(&format!("{name}.key"))
 }
 
-fn words(command: &str) -> Vec<&str> {
+pub(super) fn words(command: &str) -> Vec<&str> {
     command.split(' ').collect()
 }
