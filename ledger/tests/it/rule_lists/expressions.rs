@@ -58,7 +58,7 @@ fn generated_expressions_have_the_same_results_and_steps_in_python() {
     if !has_python() {
         return;
     }
-    let (count, mut kinds) = (by_tier(2_000, 100_000), BTreeSet::new());
+    let (count, mut kinds) = (by_tier(1_000, 100_000), BTreeSet::new());
     let cases = run_script(&["generate", &first_seed().to_string(), &count.to_string()]);
     assert_eq!(cases.lines().count(), count);
     for line in cases.lines() {

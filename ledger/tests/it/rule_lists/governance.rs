@@ -5,11 +5,10 @@ use quipu_ledger::governance::{Approved, GovernanceRequest, Level, SYSTEM_NAMESP
 use quipu_ledger::operation::Operation;
 use quipu_ledger::rule_list::{NamedRule, RuleList};
 
-use super::{FAILED, PASS, ledger};
+use super::{FAILED, PASS, ledger, replay_in_full_tier};
 use crate::fixture::{delete, put};
 use crate::generated::names::*;
 use crate::linked::harness::{Ledger, Verdict, rule, set_rules};
-use crate::payments::assert_verifiers_agree;
 
 const MALFORMED: Verdict = Err("malformed");
 
@@ -37,7 +36,7 @@ fn below_level_5_the_request_fails_like_an_unknown_action() {
         assert_eq!(ledger.send(ALICE, [put("default", "key", "")]), PASS);
         ledger
     });
-    assert_verifiers_agree(&mut ledgers);
+    replay_in_full_tier(&mut ledgers);
 }
 
 #[test]
@@ -66,7 +65,7 @@ fn the_last_list_of_a_block_replaces_the_rules_from_the_next_block() {
     assert_eq!(ledger.run([write("not JSON")]), [PASS]);
     // A store caches compiled lists, and must reach the same results.
     ledger.store();
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
@@ -101,7 +100,7 @@ fn only_an_approved_request_changes_the_rules() {
     for (operations, verdict) in cases {
         assert_eq!(ledger.send(CAROL, operations.clone()), verdict, "{operations:?}");
     }
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 /// A list for each limit, which it exceeds by `excess`.
@@ -169,5 +168,5 @@ fn a_list_is_valid_at_each_limit_and_malformed_above_it() {
         );
     }
     assert_eq!(ledger.approve(set_rules("default", [rule("az-09_", "true")])), PASS);
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }

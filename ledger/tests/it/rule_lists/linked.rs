@@ -8,12 +8,11 @@ use quipu_ledger::rule_list::NamedRule;
 use quipu_ledger::shard::MoveKind::{Close, Freeze, Receive, Ship};
 use quipu_ledger::step::Step;
 
-use super::{FAILED, PASS, UNDECLARED};
+use super::{FAILED, PASS, UNDECLARED, replay_in_full_tier};
 use crate::fixture::{delete, put, require};
 use crate::generated::names::*;
 use crate::linked::harness::{Ledger, SPREAD, Verdict, decide, declare, finish, intent, leg, rule, set_rules};
 use crate::linked::moves::Move;
-use crate::payments::assert_verifiers_agree;
 
 /// A ledger at level 5, and the home of its intents, which stays at level 3.
 fn linked() -> [Ledger; 2] {
@@ -82,7 +81,7 @@ fn rules_check_each_leg_with_its_signer_at_prepare_and_never_at_finish() {
         let local = intent(&ledger, [leg(&ledger, ALICE, [put(SPREAD, "key", ""), read()])]);
         assert_eq!(ledger.step(&Step::Execute(local)), verdict);
     }
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
@@ -104,7 +103,7 @@ fn the_legs_here_share_one_budget_that_counts_only_their_bytes() {
         legs.push(leg(&home, BOB, [put("default", "elsewhere", "")]));
         assert_vote(&mut ledger, &intent(&home, legs), verdict);
     }
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
@@ -147,5 +146,5 @@ fn rules_see_keys_without_their_bucket_and_do_not_check_moves() {
         declare(&reads[0], Absent),
     ];
     assert_eq!(moving.source.send(ALICE, operations), Err("wrong_shard"));
-    assert_verifiers_agree(&mut [moving.source, moving.target]);
+    replay_in_full_tier(&mut [moving.source, moving.target]);
 }

@@ -13,9 +13,11 @@ mod writes;
 
 use quipu_ledger::governance::Level;
 use quipu_ledger::operation::Operation;
+use quipu_testkit::by_tier;
 
 use crate::generated::names::ALICE;
 use crate::linked::harness::{Ledger, Verdict};
+use crate::payments::assert_verifiers_agree;
 
 const PASS: Verdict = Ok(());
 const FAILED: Verdict = Err("rule_failed");
@@ -31,4 +33,13 @@ fn ledger() -> Ledger {
 fn assert_block(ledger: &mut Ledger, cases: &[(Vec<Operation>, Verdict)]) {
     let verdicts = ledger.run(cases.iter().map(|(operations, _)| (ALICE, operations.clone())));
     assert_eq!(verdicts, Vec::from_iter(cases.iter().map(|(_, verdict)| *verdict)));
+}
+
+/// Replays the ledgers with both verifiers. The quick tier does so only for the random chains and the vectors, because
+/// starting Python takes longer than most of these tests.
+#[track_caller]
+fn replay_in_full_tier(ledgers: &mut [Ledger]) {
+    if by_tier(false, true) {
+        assert_verifiers_agree(ledgers);
+    }
 }

@@ -10,13 +10,12 @@ use quipu_ledger::rule_list::NamedRule;
 use quipu_ledger::step::Step;
 use serde_json::json;
 
-use super::{FAILED, PASS, UNDECLARED, ledger};
+use super::{FAILED, PASS, UNDECLARED, ledger, replay_in_full_tier};
 use crate::fixture::put;
 use crate::generated::chain::instruct;
 use crate::generated::level_4::*;
 use crate::generated::names::*;
 use crate::linked::harness::{FUNDS, Ledger, declare, intent, leg, pay, rule, set_rules};
-use crate::payments::assert_verifiers_agree;
 
 fn hold(units: u128) -> AssetAction {
     AssetAction::Hold {
@@ -65,7 +64,7 @@ fn a_limit_holds_for_transfers_holds_posts_refunds_and_legs() {
         ledger.commit_open_intents();
         assert_eq!((verdicts, ledger.balance("alice")), ([verdict; 6], left));
     }
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
@@ -130,7 +129,7 @@ fn a_rule_sees_exactly_the_fields_of_each_action() {
             "{new}"
         );
     }
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
@@ -157,7 +156,7 @@ fn a_prefix_matches_the_id_and_no_rule_stops_a_void_a_freeze_or_an_order() {
     ];
     let block = block.map(|(id, action)| (CAROL, vec![instruct(member("carol"), id, "EUR", action)]));
     assert_eq!(ledger.run(block), [FAILED, PASS, PASS, PASS, PASS, PASS]);
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
@@ -181,5 +180,5 @@ fn a_rule_reads_a_balance_after_earlier_payments_and_before_its_own() {
         ledger.run(block.map(|operations| (ALICE, operations))),
         [UNDECLARED, FAILED, PASS, FAILED]
     );
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }

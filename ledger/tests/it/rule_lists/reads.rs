@@ -9,13 +9,12 @@ use quipu_ledger::policy::Detail;
 use quipu_ledger::rule_list::NamedRule;
 use quipu_ledger::state::{DigestMode, PriorValue, StateKey};
 
-use super::{FAILED, PASS, UNDECLARED, assert_block, ledger};
+use super::{FAILED, PASS, UNDECLARED, assert_block, ledger, replay_in_full_tier};
 use crate::fixture::{delete, put, require};
 use crate::generated::maps::Maps;
 use crate::generated::names::*;
 use crate::generated::threads::Threads;
 use crate::linked::harness::{SPREAD, rule, set_rules};
-use crate::payments::assert_verifiers_agree;
 
 #[test]
 fn a_rule_reads_only_named_keys_as_the_earlier_operations_left_them() {
@@ -68,7 +67,7 @@ fn a_rule_reads_only_named_keys_as_the_earlier_operations_left_them() {
         ];
         assert_eq!(ledger.send(ALICE, operations), verdict, "{check}");
     }
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
@@ -115,7 +114,7 @@ fn a_transaction_may_use_its_whole_budget_and_not_one_step_more() {
         }
     }
     ledger.store();
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
@@ -147,7 +146,7 @@ fn a_value_costs_more_as_json_but_only_once() {
             ],
         );
     }
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 /// A state that gives `answer` in place of the whole value of `key`.

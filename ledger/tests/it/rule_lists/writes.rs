@@ -5,11 +5,10 @@ use quipu_ledger::operation::Condition;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::rule_list::NamedRule;
 
-use super::{FAILED, PASS, assert_block, ledger};
+use super::{FAILED, PASS, assert_block, ledger, replay_in_full_tier};
 use crate::fixture::{delete, put, require};
 use crate::generated::names::*;
 use crate::linked::harness::{pay, rule, set_rules};
-use crate::payments::assert_verifiers_agree;
 
 #[test]
 fn the_first_matching_rule_that_is_not_true_refuses_the_whole_transaction() {
@@ -51,7 +50,7 @@ fn the_first_matching_rule_that_is_not_true_refuses_the_whole_transaction() {
     // Of two equal updates in one block, the first wins.
     let block = ["1", "2", "2"].map(|value| (ALICE, vec![write("a/", value)]));
     assert_eq!(ledger.run(block), [PASS, PASS, FAILED]);
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
@@ -107,7 +106,7 @@ fn a_rule_sees_the_write_its_sender_and_the_block_time() {
         ledger.chain.clock = Some(TimeMs(time));
         assert_eq!(ledger.send(ALICE, [write(seen)]), PASS);
     }
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
 
 #[test]
@@ -134,5 +133,5 @@ fn grants_and_policies_come_first_and_companions_have_no_rules() {
         (vec![put("deeds", "plot", "")], Err("not_owner")),
     ];
     assert_block(&mut ledger, &cases);
-    assert_verifiers_agree(&mut [ledger]);
+    replay_in_full_tier(&mut [ledger]);
 }
