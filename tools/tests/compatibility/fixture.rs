@@ -40,6 +40,8 @@ archives! {
     f71a5ca_levels_2_3 = ("f71a5ca-levels-2-3", 2);
     level_4_format_1 = ("a18966b-level-4", 1);
     level_4_format_2 = ("a18966b-level-4", 2);
+    level_5_format_1 = ("be63aa6-level-5", 1);
+    level_5_format_2 = ("be63aa6-level-5", 2);
     store_5_6 = ("62d563c-store-5-6", 2);
 }
 

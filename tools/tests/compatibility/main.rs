@@ -47,6 +47,7 @@ mod forged;
 mod json;
 mod level_1;
 mod level_4;
+mod level_5;
 mod levels_2_3;
 mod payments;
 mod released;
