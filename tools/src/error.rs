@@ -19,6 +19,7 @@ use quipu_genesis::ceremony::SignError;
 use quipu_genesis::file::FileError;
 use quipu_genesis::text::write_time;
 use quipu_ledger::codec::DecodeError;
+use quipu_ledger::display::escape_inline;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::rule_list::Refusal;
 use quipu_node::passphrase::PassphraseFileError;
@@ -106,7 +107,7 @@ impl CliError {
         } else {
             "file"
         };
-        let name = quipu_ledger::display::escape_inline(path.to_string_lossy().as_bytes());
+        let name = escape_inline(path.to_string_lossy().as_bytes());
         Self::general(code, format!("{name}: cannot {action} it: {error}"))
     }
 
@@ -142,7 +143,11 @@ impl CliError {
 impl From<&Refusal> for CliError {
     fn from(refusal: &Refusal) -> Self {
         let rule = RuleRefusal::from(refusal);
-        Self::refused(refusal.detail, &rule).rule(Some(&rule))
+        let error = refusal
+            .error
+            .as_ref()
+            .map(|error| format!(" (error: {})", escape_inline(error.as_bytes())));
+        Self::refused(refusal.detail, format!("{rule}{}", error.unwrap_or_default())).rule(Some(&rule))
     }
 }
 

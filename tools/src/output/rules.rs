@@ -12,7 +12,7 @@ pub(crate) fn counted(count: usize, noun: &str) -> String {
 /// The rule file from which `rules set` reads exactly `list`. It is safe to print, even if the list is invalid.
 pub(crate) fn to_toml(list: &RuleList) -> String {
     if list.0.is_empty() {
-        return "[rule] # no rules".to_owned();
+        return "[rule]".to_owned();
     }
     Vec::from_iter(list.0.iter().map(rule_toml)).join("\n\n")
 }

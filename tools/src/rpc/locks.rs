@@ -143,17 +143,21 @@ pub(crate) async fn submit_past_locks(
             Err(_) => None,
         };
         let (body, is_locked) = (current.body(), detail == Some(Detail::Locked));
-        let operations = match signer {
-            Some(_) if is_locked => Some(body.operations.clone()),
-            Some((_, reads)) if corrections.next().is_some() => {
-                reads.correct(client, body, (&status, detail), timeout).await
-            }
-            _ => None,
-        };
-        let Some(next) = operations.and_then(|operations| signer?.0.successor(current, operations)) else {
+        let Some((signer, reads)) = signer else {
             return Ok((FinalStatus::Executed(status), detail));
         };
-        let has_failed = is_proven_failure(client, &mut status, &mut detail, backoff.remaining()).await;
+        let operations = if is_locked {
+            reads.inverted(body, &status).or_else(|| Some(body.operations.clone()))
+        } else {
+            corrections
+                .next()
+                .and(reads.correct(client, body, (&status, detail), timeout).await)
+        };
+        let Some(next) = operations.and_then(|operations| signer.successor(current, operations)) else {
+            return Ok((FinalStatus::Executed(status), detail));
+        };
+        let has_failed = is_proven_failure(client, &mut status, &mut detail, backoff.remaining()).await
+            && reads.is_confirmed(client, body, &status, backoff.remaining()).await;
         if !has_failed && !is_locked && status.outcome != Outcome::Applied {
             // A resumed import may get the receipt and send the successor, so later records must not overtake it.
             return Err(unresolved_error(current));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quipu_client::Client;
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
 use quipu_client::rules::RuleRefusal;
+use quipu_crypto::id::TransactionId;
 use quipu_ledger::asset::instructions_in;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::Operation;
@@ -106,7 +107,8 @@ pub(crate) fn require_applied(
     let is_guard = instructions::guard_text(index, operations).is_some();
     let index = index.and_then(|index| usize::try_from(index).ok());
     let hint = match (detail, index.and_then(|index| operations.get(index)), reason) {
-        (Some(Detail::RuleFailed), ..) => &format!("to see why, run: quipu rules explain {}", status.id),
+        (Some(Detail::RuleFailed), ..) => &explain_hint(status.id),
+        (Some(detail @ Detail::UndeclaredRead), ..) => &format!("{}; {}", linked_hint(detail), explain_hint(status.id)),
         (Some(detail), Some(operation), _) => detail_hint(detail, operation),
         (Some(detail), None, _) => linked_hint(detail),
         _ if is_guard => "sign it again with the issuer, decimal places and cap that `quipu asset list` shows",
@@ -118,6 +120,11 @@ pub(crate) fn require_applied(
         .hint(hint)
         .detail(detail)
         .rule(rule))
+}
+
+/// The hint for a transaction that a rule has refused.
+pub(crate) fn explain_hint(id: TransactionId) -> String {
+    format!("to see why, run: quipu rules explain {id}")
 }
 
 /// What to do after a policy refused `operation`.
@@ -168,8 +175,8 @@ pub(crate) const fn linked_hint(detail: Detail) -> &'static str {
         }
         Detail::RuleFailed => "`quipu rules show` prints the rules, and `quipu rules try` shows why one refuses",
         Detail::UndeclaredRead => {
-            "write again; with --offline, use `quipu tx apply` with a require for each read that `quipu rules try` \
-             lists; on shards, a rule reads only keys with the {tag} of the written key"
+            "a rule reads only keys of 1 to 1024 bytes on its own shard; with --offline, use `quipu tx apply` with a \
+             require for each read that `quipu rules try` lists"
         }
         Detail::ConditionFailed => "read the keys again, and retry if the change still applies",
         Detail::NoGrant | Detail::UnknownSigner => {

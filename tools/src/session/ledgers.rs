@@ -242,7 +242,13 @@ impl From<RulesError> for CliError {
 impl From<LinkedError> for CliError {
     fn from(error: LinkedError) -> Self {
         let (message, detail) = (error.to_string(), error.detail());
-        let with = |exit, code: &'static str, hint: &str| Self::new(exit, code, &message).hint(hint).detail(detail);
+        let rule = error.rule().cloned();
+        let with = |exit, code: &'static str, hint: &str| {
+            Self::new(exit, code, &message)
+                .hint(hint)
+                .detail(detail)
+                .rule(rule.as_ref())
+        };
         match error {
             LinkedError::Read(_, ReadError::Client(ClientError::Refused { .. })) => with(
                 ExitKind::Rejected,
@@ -261,7 +267,9 @@ impl From<LinkedError> for CliError {
                 message,
                 ..rejection.into()
             },
-            LinkedError::Write(_, WriteError::Failed { reason, .. }) => with(ExitKind::Rejected, reason.code(), ""),
+            LinkedError::Write(_, WriteError::Failed { reason, .. } | WriteError::RuleFailed { reason, .. }) => {
+                with(ExitKind::Rejected, reason.code(), "")
+            }
             LinkedError::Write(_, WriteError::Unsigned(_)) | LinkedError::TooLarge => Self::usage(message),
             LinkedError::Intent(_) => Self::usage(message)
                 .hint("split the transaction, or give its keys a common {tag} to keep them on one shard"),
@@ -299,7 +307,7 @@ impl From<LinkedError> for CliError {
                 "rolled_back",
                 "rebuild that shard from a backup or an archive that is newer than its last move",
             ),
-            LinkedError::Aborted(..) => with(ExitKind::Rejected, "aborted", ""),
+            LinkedError::Aborted(..) | LinkedError::RuleFailed(..) => with(ExitKind::Rejected, "aborted", ""),
             LinkedError::InDoubt(_, Some(cause)) if cause.is_permanent() => {
                 let remedy = Self::from(*cause).hint;
                 let hint =

@@ -1,5 +1,6 @@
 //! `rules set`: requests the rules of a file for a namespace, on every shard.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -8,6 +9,7 @@ use quipu_ledger::limits::MAX_POLICY_NAMESPACE_BYTES;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Policy};
+use quipu_ledger::rule_list::NamedRule;
 
 use super::file::RuleFile;
 use super::test::run_tests;
@@ -16,7 +18,11 @@ use crate::commands::governance::namespace::missing_error;
 use crate::commands::governance::reconfigure::{Goal, SharedChangeArgs};
 use crate::error::CliError;
 use crate::output::Output;
+use crate::output::describe::quoted;
 use crate::output::format::read_namespace;
+use crate::session::READ_TIMEOUT;
+
+const QUOTES: [char; 2] = ['\'', '"'];
 
 #[derive(Args, Debug)]
 pub(crate) struct Set {
@@ -58,9 +64,53 @@ impl Set {
         let exists = |membership: &Membership| membership.rights(name).is_some();
         self.asking
             .request(global, output, Some(&goal), async |membership, context| {
-                (exists(membership) || context.any_shard(&exists))
-                    .then(Vec::new)
-                    .ok_or_else(|| missing_error(name))
+                if !exists(membership) && !context.any_shard(&exists) {
+                    return Err(missing_error(name));
+                }
+                let policy = context
+                    .client
+                    .policy(name, global.timeout.unwrap_or(READ_TIMEOUT))
+                    .await?;
+                Ok(file
+                    .rules
+                    .list()
+                    .0
+                    .iter()
+                    .flat_map(|rule| warnings(rule, membership, policy))
+                    .collect())
             })
     }
+}
+
+/// Whether the ledger has the namespace, or may have it as a companion or as its system namespace.
+pub(super) fn is_known(membership: &Membership, name: &Namespace) -> bool {
+    let base = Policy::base_of(name);
+    name.as_str() == SYSTEM_NAMESPACE || base.iter().chain([name]).any(|name| membership.rights(name).is_some())
+}
+
+/// Likely mistakes that only the ledger shows. `policy` is that of the rule's namespace.
+fn warnings(rule: &NamedRule, membership: &Membership, policy: Option<Policy>) -> Vec<String> {
+    // A search of the text is enough for a warning.
+    let calls = ["get(", "raw("]
+        .into_iter()
+        .flat_map(|call| rule.check.split(call).skip(1));
+    let literals = calls.filter_map(|rest| rest.trim_start().strip_prefix(QUOTES)?.split_once(QUOTES));
+    let names = literals
+        .filter(|(_, rest)| rest.trim_start().starts_with(','))
+        .map(|(name, _)| name);
+    let unknown =
+        BTreeSet::from_iter(names.filter(|name| !Namespace::new(*name).is_ok_and(|name| is_known(membership, &name))));
+    let unknown = unknown.iter().map(|name| {
+        format!(
+            "reads the namespace {}, which does not exist, so writes that need it fail",
+            quoted(name.as_bytes())
+        )
+    });
+    let is_avoidable = policy == Some(Policy::Assets) && !rule.prefix.is_empty();
+    let avoidable =
+        is_avoidable.then(|| "has a prefix, which a sender avoids by choosing another payment id".to_owned());
+    unknown
+        .chain(avoidable)
+        .map(|text| format!("rule '{}' {text}", rule.name))
+        .collect()
 }

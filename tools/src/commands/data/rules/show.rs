@@ -59,7 +59,8 @@ impl Show {
             rules: list.0.iter().map(RuleView::from).collect(),
             warnings: &warnings,
         };
-        output.data(&to_json(view), to_toml(&list))?;
+        let remark = list.0.is_empty().then(|| format!(" # namespace {name} has no rules"));
+        output.data(&to_json(view), to_toml(&list) + &remark.unwrap_or_default())?;
         for warning in &warnings {
             output.note(format_args!("warning: {warning}"));
         }

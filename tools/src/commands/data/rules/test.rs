@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::case::{PASS, TestCase};
 use super::file::RuleFile;
-use super::verdict::part_lines;
+use super::verdict::{part_lines, unmatched};
 use crate::commands::governance::reconfigure::printable;
 use crate::error::CliError;
 use crate::output::Output;
@@ -60,14 +60,18 @@ pub(super) fn run_tests(file: &RuleFile) -> Vec<TestView> {
         let (ok, name) = (result == case.expected.as_deref(), escape_inline(case.name.as_bytes()));
         let expect = case.expected.as_deref().unwrap_or(PASS).to_owned();
         let failed = format!("FAILED  {name} (line {line}): expected {expect}, but");
+        let unmatched = unmatched(steps == 0);
         let text = match refusal {
             // A mistake in a test's value also makes a rule refuse, so the author should see the cause.
             _ if ok => {
                 let cause = error.iter().map(|error| format!("; error: {}", printable(error)));
-                format!("ok      {name} ({steps} of {budget} steps{})", String::from_iter(cause))
+                format!(
+                    "ok      {name} ({steps} of {budget} steps{unmatched}{})",
+                    String::from_iter(cause)
+                )
             }
             Some(refusal) => format!("{failed} rule '{}' refuses{}", refusal.rule.name, part_lines(refusal)),
-            None => format!("{failed} the write passes"),
+            None => format!("{failed} the write passes{unmatched}"),
         };
         TestView {
             name: case.name.clone(),
@@ -95,11 +99,16 @@ impl Test {
             counted(list.0.len(), "rule"),
             counted(passed, "test")
         );
+        let untested = list
+            .0
+            .iter()
+            .filter(|rule| tests.iter().all(|test| test.expect != rule.name));
+        let untested = untested.map(|rule| format!("no test expects a refusal by rule '{}'", rule.name));
         let view = ReportView {
             rules: list.0.len().to_string(),
             passed: passed.to_string(),
             failed: failed.to_string(),
-            warnings: bypass_warnings(list),
+            warnings: bypass_warnings(list).into_iter().chain(untested).collect(),
             tests,
         };
         output.data(&to_json(&view), text)?;

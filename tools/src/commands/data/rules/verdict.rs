@@ -16,12 +16,14 @@ use quipu_node::api::http::view::Text;
 use serde::Serialize;
 
 use super::file::RuleFile;
+use super::set::is_known;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::data::asset::context::AssetContext;
 use crate::commands::data::asset::plan::Plan;
 use crate::commands::data::tx::apply::read_steps;
 use crate::commands::data::tx::outcome_text;
 use crate::commands::data::tx::send::routing::shards_of;
+use crate::commands::governance::namespace::missing_error;
 use crate::commands::governance::reconfigure::printable;
 use crate::error::CliError;
 use crate::output::format::{read_namespace, to_json, with_fields};
@@ -97,7 +99,8 @@ impl Try {
             Session::open(global, &self.identity)?,
         );
         let runs = run_with_ledgers(&session, global, timeout, async |ledgers| {
-            let mut plan = Plan::new(AssetContext::online(&session, output).await?);
+            let context = AssetContext::online(&session, output).await?;
+            let (membership, mut plan) = (context.membership.clone(), Plan::new(context));
             for (line, step) in &steps {
                 plan.add(step, Some(*line)).await?;
             }
@@ -106,6 +109,13 @@ impl Try {
                 .add_claims(&session, &plan.operations()?, timeout)
                 .await?
                 .operations;
+            if let Some(name) = operations
+                .iter()
+                .map(Operation::namespace)
+                .find(|name| !is_known(&membership, name))
+            {
+                return Err(missing_error(name));
+            }
             if replaced.is_some() && operations.iter().all(|it| it.namespace() != namespace) {
                 let text = format!("--rules is for namespace '{namespace}', which no operation uses");
                 return Err(CliError::usage(text).hint("name the namespace of the rules with --namespace"));
@@ -194,7 +204,7 @@ fn describe_runs(runs: &[(Vec<Operation>, DryRun)]) -> (VerdictView<'_>, String)
         budget: reports().map(|report| report.budget).sum::<u64>().to_string(),
     };
     let verdict = refused.map_or_else(
-        || "pass".to_owned(),
+        || format!("pass{}", unmatched(reports().all(|report| report.steps == 0))),
         |(operations, refusal)| {
             let operation = describe::suffix(refusal.operation.try_into().ok(), operations);
             format!("refused by {}{operation}", RuleRefusal::from(refusal))
@@ -208,6 +218,11 @@ fn describe_runs(runs: &[(Vec<Operation>, DryRun)]) -> (VerdictView<'_>, String)
     let (steps, budget, parts) = (&view.steps, &view.budget, refusal.map(part_lines).unwrap_or_default());
     let text = format!("verdict  {verdict}\nreads    {reads}\nsteps    {steps} of {budget}{parts}");
     (view, text)
+}
+
+/// What follows a verdict if no rule was evaluated, which may mean a misspelt key or a forgotten `--namespace`.
+pub(super) const fn unmatched(took_no_steps: bool) -> &'static str {
+    if took_no_steps { "; no rule matches" } else { "" }
 }
 
 /// The error of a refusing rule and the values of its parts, each on an indented line after a line feed.

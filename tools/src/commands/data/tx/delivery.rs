@@ -233,8 +233,24 @@ impl ShardRouter {
                 self.shards.get(key, None, Consistency::Linearizable).await?;
                 continue;
             }
-            let lacks_reads = finished.detail == Some(Detail::UndeclaredRead) && corrections.next().is_some();
-            if lacks_reads && is_proven_failure(&ledger.client, status, &mut finished.detail, timeout).await {
+            // The put must be what has failed, because a transaction that fails at a read has its own successor.
+            let declared = DeclaredReads {
+                given: operations.len(),
+                is_resumable: true,
+            };
+            let lacks_reads = finished.detail == Some(Detail::UndeclaredRead)
+                && corrections.next().is_some()
+                && DeclaredReads::after(operations)
+                    .correct(&ledger.client, transaction.body(), (status, finished.detail), timeout)
+                    .await
+                    .is_some();
+            if lacks_reads
+                && declared.inverted(transaction.body(), status).is_none()
+                && is_proven_failure(&ledger.client, status, &mut finished.detail, timeout).await
+                && declared
+                    .is_confirmed(&ledger.client, transaction.body(), status, timeout)
+                    .await
+            {
                 continue;
             }
             if (lacks_reads || finished.detail == Some(Detail::WrongShard)) && self.journal.is_some() {

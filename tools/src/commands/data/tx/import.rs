@@ -332,7 +332,8 @@ impl Import {
                 content: BulkPayload::Signed(transaction),
             })
         });
-        Ok(Box::new(items))
+        // Reading in batches asks again after the end, which the reader of JSON arrays would report as an error.
+        Ok(Box::new(items.fuse()))
     }
 
     /// Adds a hint on how to resume an interrupted import.

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use quipu_client::Client;
 use quipu_client::protocol::{Rejection, TransactionStatus};
 use quipu_client::rules::RuleRefusal;
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Outcome;
@@ -81,7 +81,8 @@ pub(super) struct BulkSummary {
     pub(super) details: BTreeMap<&'static str, u64>,
     /// The cause of the first refusal by a policy.
     pub(super) first_detail: Option<Detail>,
-    first_rule: Option<RuleRefusal>,
+    /// The rule of that refusal, and its transaction.
+    first_rule: Option<(RuleRefusal, TransactionId)>,
     /// The executed transaction with the highest position in the chain.
     pub(super) highest: Option<TransactionStatus>,
     pub(super) last: Option<TransactionStatus>,
@@ -350,7 +351,8 @@ impl BulkRun<'_> {
         *counter = counter.saturating_add(1);
         if let Some(detail) = finished.detail.filter(|_| reason.is_some()) {
             if summary.first_detail.is_none() {
-                (summary.first_detail, summary.first_rule) = (Some(detail), rule.cloned());
+                summary.first_detail = Some(detail);
+                summary.first_rule = rule.cloned().zip(summary.last.map(|status| status.id));
             }
             let count = summary.details.entry(detail.code()).or_default();
             *count = count.saturating_add(1);
@@ -405,10 +407,9 @@ impl BulkSummary {
             self.failed, self.submitted
         );
         let hint = self.first_detail.map_or("", refusal::linked_hint);
+        let (rule, id) = self.first_rule.clone().unzip();
+        let hint = id.map_or_else(|| hint.to_owned(), refusal::explain_hint);
         let failure = CliError::new(ExitKind::Rejected, "transactions_failed", text);
-        Err(failure
-            .hint(hint)
-            .detail(self.first_detail)
-            .rule(self.first_rule.as_ref()))
+        Err(failure.hint(hint).detail(self.first_detail).rule(rule.as_ref()))
     }
 }

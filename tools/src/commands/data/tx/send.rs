@@ -27,11 +27,12 @@ use crate::output::json::with_detail;
 use crate::output::{Output, describe, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::claims::{ClaimArgs, Claimed};
+use crate::rpc::declared_reads::DeclaredReads;
 use crate::rpc::locks::{self, LockHolder};
 use crate::rpc::shards::with_shard;
 use crate::rpc::signer::TransactionSigner;
 use crate::rpc::submit::{FinalStatus, is_proven_failure, submit_until_final_with};
-use crate::rpc::{chain_time, declared_reads, refusal};
+use crate::rpc::{chain_time, refusal};
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
 /// Options shared by the commands that send one transaction.
@@ -159,9 +160,13 @@ impl SendArgs {
         let mut corrections = 1..MAX_ATTEMPTS;
         let mut executed = loop {
             let sent = [draft.claimed.operations.clone(), draft.reads.clone()?].concat();
-            let status = self.send(session, global, &draft, &sent).await?;
+            let transaction = self.sign(session, &draft.signer, &sent)?;
+            let status = Self::send(session, global, &transaction, draft.started).await?;
             let detail = refusal::read_detail(client, &status, read_timeout).await;
-            let declares_again = declared_reads::are_stale(client, &status, detail, draft.claimed.operations.len())
+            let declares_again = DeclaredReads::after(&draft.claimed.operations)
+                .correct(client, transaction.body(), (&status, detail), read_timeout)
+                .await
+                .is_some()
                 && corrections.next().is_some();
             let mut executed = Executed {
                 status,
@@ -309,29 +314,27 @@ impl SendArgs {
         })
     }
 
-    /// Signs, saves and sends the transaction.
+    /// Sends the transaction. Its timeout counts from `started`.
     ///
     /// It is not signed again after a rejection, because no proof shows that the node has not passed it on.
     async fn send(
-        &self,
         session: &Session,
         global: &GlobalArgs,
-        draft: &Draft,
-        operations: &[Operation],
+        transaction: &SignedTransaction,
+        started: Instant,
     ) -> Result<TransactionStatus, CliError> {
         let remaining = global
             .timeout
             .unwrap_or(SUBMIT_TIMEOUT)
-            .saturating_sub(draft.started.elapsed());
-        let transaction = self.sign(session, &draft.signer, operations)?;
-        let final_status = submit_until_final_with(&session.client, &transaction, remaining, true).await?;
+            .saturating_sub(started.elapsed());
+        let final_status = submit_until_final_with(&session.client, transaction, remaining, true).await?;
         if let FinalStatus::Rejected(Rejection::Expired { .. }) = final_status {
             session.client.on_expiry_rejected(lookup_timeout(remaining)).await;
         }
         match final_status {
             FinalStatus::Executed(status) => Ok(status),
             FinalStatus::Rejected(rejection) => Err(CliError {
-                message: describe::rejection(&rejection, operations),
+                message: describe::rejection(&rejection, &transaction.body().operations),
                 ..rejection.into()
             }),
             FinalStatus::Expired => Err(CliError::new(

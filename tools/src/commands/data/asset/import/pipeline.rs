@@ -195,10 +195,7 @@ impl<'s> Importer<'s> {
                 let response = async move {
                     let reads = client.declare_reads(sender, &operations, timeout).await?;
                     // An id pays once, so a repeated import need not sign the same transactions.
-                    let declared = DeclaredReads {
-                        given: operations.len(),
-                        is_resumable: false,
-                    };
+                    let declared = DeclaredReads::after(&operations);
                     let transaction = signer.sign([operations, reads].concat(), memo)?;
                     submit_past_locks(&client, &transaction, Some((&signer, declared)), timeout, true).await
                 };
