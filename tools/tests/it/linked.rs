@@ -5,4 +5,5 @@ mod intents;
 mod market;
 pub(crate) mod one_network;
 mod outages;
+mod rules;
 mod shards;

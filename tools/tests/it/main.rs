@@ -70,6 +70,8 @@ mod replacement;
 mod requests;
 mod ring;
 mod rotation;
+mod rule_recipes;
+mod rules;
 mod rust_client;
 mod shard_copies;
 mod sharded_data;

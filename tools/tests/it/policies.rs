@@ -109,7 +109,7 @@ fn add_namespaces(network: &Network) {
     assert_eq!(run(network, 0, deeds).json()["already"], true);
     let status = said(&mut network.plain(&["network", "status"])).expect(0).out;
     assert!(
-        status.contains("protocol level 1; highest level of each node: node1 4"),
+        status.contains("protocol level 1; highest level of each node: node1 5"),
         "{status}"
     );
 

@@ -171,7 +171,7 @@ fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
     }
 
     let height = |index: usize| text(&writes[index].0["height"]);
-    prune_below(&node, height(3).parse().unwrap());
+    prune_below(&node.network, height(3).parse().unwrap());
     let pruned = node.json(&format!("tx show {} --timeout 1h", text(&writes[0].0["id"])));
     assert_eq!(origin(&pruned), json!([null, null, null, null]));
     assert_eq!(
@@ -186,14 +186,13 @@ fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
 }
 
 /// Restarts the node without the blocks below `height`. Only old blocks can be pruned, so its clock jumps ten days.
-fn prune_below(node: &Node, height: Height) {
-    let network = &node.network;
+pub(crate) fn prune_below(network: &Network, height: Height) {
     let variables = surroundings(network.dir());
     replace_file(&network.path("clock"), "864000");
     let later = |words: &[&str]| said(network.command(words).envs(variables.clone())).expect(0);
     network.down();
     later(&["network", "up", "--detach"]);
-    later(&["tx", "put", "later", "1", "--wait", "certified"]);
+    later(&["tx", "put", "later", "{}", "--wait", "certified"]);
     network.down();
     let store = Store::open(&network.path("node1/data")).unwrap();
     assert_eq!(store.prune(height).unwrap(), height);

@@ -73,7 +73,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
         code == "nodes_not_ready" && message.contains("dune does not respond"),
         "{message}"
     );
-    assert_eq!(levels(&network), json!(["0", ["4", "4", null]]));
+    assert_eq!(levels(&network), json!(["0", ["5", "5", null]]));
     network.change(&["node", "remove", "dune"]);
     assert_eq!(run(&network, 6, "request send stale").error().0, "overtaken");
 
@@ -109,7 +109,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
         run(&network, 6, "request send deeds --key bank.key").error().0,
         "unknown_member"
     );
-    assert_eq!(levels(&network), json!(["0", ["4", "4"]]));
+    assert_eq!(levels(&network), json!(["0", ["5", "5"]]));
 
     // These leave what an interruption after the first and after the second step would.
     run(&network, 0, &format!("network upgrade {BOTH} --sign upgrade"));
@@ -119,7 +119,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
         run(&network, 0, &format!("network upgrade {BOTH}")).json()["already"],
         true
     );
-    assert_eq!(levels(&network), json!(["4", ["4", "4"]]));
+    assert_eq!(levels(&network), json!(["5", ["5", "5"]]));
     run(
         &network,
         0,
@@ -136,7 +136,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
 
     reuse_the_names_of_an_organisation(&network);
     assert_eq!(run(&network, 0, "request send deeds").json()["height"], height);
-    assert_eq!(network.verify(&["bank"])[0]["protocol_level"], "4");
+    assert_eq!(network.verify(&["bank"])[0]["protocol_level"], "5");
 }
 
 fn reuse_the_names_of_an_organisation(network: &Network) {

@@ -7,6 +7,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use quipu_ledger::governance::Level;
 use quipu_testkit::{Process, wait_for};
 
 use super::clients;
@@ -61,10 +62,12 @@ fn upgrade_to_the_highest_level(format: u8) {
         refuse_with_a_released_voter(&network, load);
         let learner = refuse_with_a_released_learner(&network, load);
         network.run("network upgrade").expect(0);
-        let record = network.run("get level/3 --namespace quipu.system").expect(0);
+        let record = network
+            .run(&format!("get level/{} --namespace quipu.system", Level::HIGHEST))
+            .expect(0);
         upgraded_at = number(&record.json()["version"]["height"]);
         write_with_leader(&network, load, "node2");
-        assert_eq!(level(&network), 3);
+        assert_eq!(level(&network), u64::from(Level::HIGHEST.0));
         learner.stop();
     });
     assert_state(&network, &writes);

@@ -124,6 +124,46 @@ fn the_released_cli_pays_and_adds_up_statements_at_level_4() {
     assert_eq!(postings[3]["balance"], "6");
 }
 
+#[test]
+#[ignore = "full tier: needs the released programs"]
+fn the_released_cli_writes_under_rules_at_level_5() {
+    let network = start_named_network("trade", 2, &["default", "orders"]);
+    let old = |code, line: &str| released(&network, line).expect(code);
+    let rules = "[rule.ordered]\ncheck = 'raw(\"orders\", key) != null'\nmessage = 'Order first.'";
+    fs::write(network.path("rules.toml"), rules).unwrap();
+    let set = "rules set rules.toml --namespace default";
+    assert_eq!(network.ok("rules show")["rules"], json!([]));
+    assert_eq!(network.run(set).expect(6).error().0, "nodes_not_ready");
+    // It must not approve rules that it cannot show.
+    network.ok(&format!("{set} --sign rules.request"));
+    old(1, "request sign rules.request");
+    for node in ["node1", "node2", "node3"] {
+        restart_as(&network, node, Version::Current);
+    }
+    wait_for("the leader knows the level of every node", || {
+        let output = network.run(set);
+        (output.code == Some(0)).then_some(()).ok_or(output.err)
+    });
+    let apply = |code, condition: &str| {
+        let read = json!({"op": "require", "namespace": "orders", "key": "a", condition: true});
+        let operations = json!([{"op": "put", "key": "a", "value": "1"}, read]);
+        fs::write(network.path("put.json"), operations.to_string()).unwrap();
+        text(&old(code, "tx apply put.json").json()["id"])
+    };
+    let refused = apply(6, "absent");
+    assert_eq!(network.ok(&format!("tx show {refused}"))["rule"]["name"], "ordered");
+    old(0, "tx put a 1 --namespace orders");
+    assert_eq!(old(6, "tx put a 1").json()["reason"], "requirement_failed");
+    old(0, &format!("receipt get {} --out put.receipt", apply(0, "present")));
+    old(0, "receipt verify put.receipt --genesis genesis.toml --applied");
+    assert_eq!(old(0, "get a --proof").json()["value"], "1");
+    old(0, "watch --from 0 --once");
+    old(0, "namespace add later --writers everyone");
+    network.down();
+    network.ok("export node1 --out chain.export");
+    old(7, "verify chain.export --genesis genesis.toml");
+}
+
 /// Sets `east` up with the released programs alone.
 fn use_every_feature(east: &Network, west: &Network) {
     let run = |line: &str| released(east, line).expect(0).json();

@@ -58,7 +58,7 @@ impl Market {
         self.run(ledger, line).expect(0).json()
     }
 
-    pub(super) fn write(&self, name: &str, content: &Value) {
+    pub(super) fn write(&self, name: &str, content: &impl ToString) {
         std::fs::write(self.0.path(name), content.to_string()).unwrap();
     }
 
