@@ -80,7 +80,10 @@ fn a_value_is_charged_once_and_before_it_is_loaded() {
 fn dense_json_is_charged_by_its_marks() {
     let value = r#"{"a":[1,2,3],"b":"\n,"}"#;
     assert_eq!(check(value, &["old_raw"]).1, 1 + 1);
-    assert_eq!(check(value, &["old_raw", "old", "get('n', 'own')"]).1, 1 + 2 + 2 * 9 + 7);
+    assert_eq!(
+        check(value, &["old_raw", "old", "get('n', 'own')"]).1,
+        1 + 2 + 2 * 9 + 7
+    );
 }
 
 #[test]
