@@ -125,7 +125,7 @@ impl Fault {
             Self::Expected(needed, found) => format!("expected {needed}, found {}", name(found)),
             Self::Operands(a, b) => format!("the operation is not defined for {} and {}", name(a), name(b)),
             Self::Json(error) => format!("the value is not valid JSON: {error}"),
-            Self::Budget => "the budget of steps is exhausted".into(),
+            Self::Budget => "the budget of steps is exhausted; use a simpler check or smaller values".into(),
             Self::UndeclaredRead => "the transaction does not name the key that is read; add a `require` for it".into(),
             Self::Fatal => "a stored value could not be read".into(),
         }

@@ -11,7 +11,7 @@ use super::heap::{Cell, Heap, Span};
 use super::json::{Number, take_number};
 use super::program::{Binary, Unary};
 
-pub(super) const NO_SUCH_KEY: Fault = Fault::Invalid("the map has no such key");
+pub(super) const NO_SUCH_KEY: Fault = Fault::Invalid("no such field or map key");
 const OVERFLOW: Fault = Fault::Invalid("the result does not fit an int");
 const BAD_DECIMAL: Fault = Fault::Invalid("the string is not a JSON number within 38 digits and an exponent of 400");
 const BAD_DATE: Fault = Fault::Invalid("the string is not a date such as 2030-01-31 or 2030-01-31T12:00:00Z");

@@ -418,6 +418,7 @@ fn usage(name: &str) -> String {
         "get" | "raw" => ("", "namespace, key"),
         "contains" | "startsWith" | "endsWith" | "split" | "matches" => ("text.", "'...'"),
         _ if macro_named(name).is_some() => ("list.", "x, expression"),
+        "len" | "length" => return format!("unknown function `{name}`; use `size`"),
         _ => return format!("unknown function `{name}`"),
     };
     format!("`{name}` must be called as {receiver}{name}({arguments})")

@@ -135,7 +135,7 @@ fn an_explanation_lists_the_parts_that_matter() {
     assert_eq!(
         explain(r#"{"a": 1}"#, "old.b && (old.a) in [2, 3] && old.c")[1..],
         [
-            " old.b: the map has no such key",
+            " old.b: no such field or map key",
             " (old.a) in [2, 3]: false",
             "  old.a: 1"
         ]
