@@ -11,7 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{CloseCode, Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable};
+use quipu_client::protocol::{
+    CloseCode, ExtendedRequestBody, Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable,
+};
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
@@ -74,6 +76,17 @@ fn patient_client(endpoints: Vec<Endpoint>) -> Client {
     Client::new(endpoints, &key(MEMBER), settings).unwrap()
 }
 
+/// Connects the client to its first node. A fresh client would start at the second if that handshake finished earlier.
+///
+/// The default [`RequestHandler::call_extended`] answers, so the request is not held and uses up no scripted answer.
+async fn connect(client: &Client, first: &Node) {
+    let only = Some(first.address().slot);
+    client
+        .call_extended(ExtendedRequestBody::Levels, only, LONG)
+        .await
+        .unwrap();
+}
+
 fn numbered(number: u64) -> RequestBody {
     RequestBody::Await { after: Height(number) }
 }
@@ -123,6 +136,7 @@ async fn a_stranger_is_told_so_and_gets_no_stream() {
 async fn a_client_goes_on_elsewhere_when_a_node_is_killed() {
     let (one, two) = (node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
     let client = client(&[&one, &two]);
+    connect(&client, &one).await;
     client.call(RequestBody::Status, LONG).await.unwrap();
     assert_eq!((one.network.clients(), two.network.clients()), (1, 0));
     one.kill().await;
@@ -149,6 +163,7 @@ async fn a_client_goes_on_elsewhere_when_a_node_is_killed() {
 async fn a_node_that_does_not_even_acknowledge_is_left_though_answers_may_take_long() {
     let (one, two) = (patient_node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
     let client = patient_client(vec![endpoint(&one), endpoint(&two)]);
+    connect(&client, &one).await;
     client.call(RequestBody::Status, LONG).await.unwrap();
     one.kill().await;
     client.call(RequestBody::Status, LONG).await.unwrap();
@@ -166,6 +181,7 @@ async fn a_node_that_dies_with_a_call_that_it_acknowledged_is_left() {
         ..ClientSettings::default()
     };
     let client = Client::new(vec![endpoint(&one), endpoint(&two)], &key(MEMBER), settings).unwrap();
+    connect(&client, &one).await;
     let calling = client.clone();
     let call = tokio::spawn(async move { calling.call(numbered(7), LONG).await.unwrap() });
     held.wait_for_call().await;
@@ -203,6 +219,7 @@ async fn the_client_leaves_a_node_that_never_responds() {
     let held: Arc<dyn RequestHandler> = Arc::new(Held::default());
     let (one, two) = (node(1, held), node(2, Arc::new(Echo)));
     let client = client(&[&one, &two]);
+    connect(&client, &one).await;
     let begun = Instant::now();
     assert_eq!(
         client.call(RequestBody::Status, LONG).await.unwrap(),
@@ -224,6 +241,7 @@ fn a_node_is_not_left_because_this_process_stood_still() {
         nodes.block_on(async { (scripted(1, vec![executed()]), scripted(2, vec![ResponseBody::Pending])) });
     let client = client(&[&one, &two]);
     clients.block_on(async {
+        connect(&client, &one).await;
         client.call(RequestBody::Status, LONG).await.unwrap();
         for _ in 0..8 {
             let calls: Vec<_> = (0..50)
@@ -320,6 +338,7 @@ async fn a_submission_is_repeated_until_its_fate_is_known() {
     let one = scripted(1, vec![busy.clone(), busy, ResponseBody::Pending, no_leader.clone()]);
     let two = scripted(2, vec![no_leader, ResponseBody::Pending, executed()]);
     let client = client(&[&one, &two]);
+    connect(&client, &one).await;
     assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
 }
 
@@ -332,6 +351,7 @@ async fn who_had_to_go_elsewhere_comes_back_to_the_leader() {
     let leader = scripted(1, vec![ResponseBody::Unavailable(Unavailable::NoLeader)]);
     let other = scripted(2, vec![executed(), led_by(Slot(1)), executed()]);
     let client = client(&[&leader, &other]);
+    connect(&client, &leader).await;
     assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
     let prefers_leader = async || {
         (client.preferred_index() == 0)
@@ -398,6 +418,7 @@ async fn who_leads_far_away_gets_all_transactions_soon_though_another_is_connect
         ..endpoint(&leader)
     };
     let client = Client::new(vec![endpoint(&other), far], &key(MEMBER), ClientSettings::default()).unwrap();
+    connect(&client, &other).await;
     client.call(RequestBody::Status, LONG).await.unwrap();
     let callers: Vec<_> = (0..20_u64)
         .map(|number| {
@@ -448,6 +469,7 @@ async fn a_refusal_is_final_only_where_no_other_node_may_have_taken_it() {
     let one = node(1, calls);
     let two = scripted(2, vec![ResponseBody::Rejected(expired.clone())]);
     let client = client(&[&one, &two]);
+    connect(&client, &one).await;
     let submission = tokio::spawn(async move { client.submit(&transaction(), LONG).await });
     held.wait_for_call().await;
     one.kill().await;
