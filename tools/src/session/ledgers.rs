@@ -332,3 +332,38 @@ impl From<LinkedError> for CliError {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quipu_client::rules::RuleRefusal;
+    use quipu_crypto::hash::Hash;
+    use quipu_crypto::id::TransactionId;
+    use quipu_ledger::intent::IntentId;
+    use quipu_ledger::result::Outcome;
+    use quipu_ledger::rule_list::DetailText;
+
+    use super::*;
+
+    #[test]
+    fn a_write_or_an_intent_that_a_rule_refuses_is_rejected_with_that_rule() {
+        let (hash, reason) = (Hash::from_bytes([7; 32]), Detail::RuleFailed.reason(0));
+        let text = DetailText::parse("rule_failed limit default").unwrap();
+        let rule = Box::new(RuleRefusal::named_by(text, Outcome::Failed(reason), &[]).unwrap());
+        let write = WriteError::RuleFailed {
+            id: TransactionId(hash),
+            reason,
+            rule: rule.clone(),
+        };
+        for (error, code) in [
+            (LinkedError::Write("cash".to_owned(), write), "requirement_failed"),
+            (LinkedError::RuleFailed(IntentId(hash), rule.clone()), "aborted"),
+        ] {
+            let error = CliError::from(error);
+            assert_eq!((error.exit, &*error.code), (ExitKind::Rejected, code));
+            assert_eq!(
+                (error.detail, error.rule),
+                (Some(Detail::RuleFailed), Some(rule.clone()))
+            );
+        }
+    }
+}

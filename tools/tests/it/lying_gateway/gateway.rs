@@ -35,6 +35,8 @@ pub(super) enum Answer {
     Expired,
     TooFar,
     Failed(Detail),
+    /// Its true outcome, with this cause.
+    Cause(Detail),
     /// Every intent has been aborted at a lock.
     Aborted,
     /// Every key that it writes already has that value.
@@ -58,6 +60,8 @@ pub(super) enum Proof {
 pub(super) struct Script {
     pub(super) answer: Answer,
     pub(super) proof: Proof,
+    /// A concurrent write, which the node executes just before the next submission.
+    pub(super) overtaking: Option<SignedTransaction>,
     /// Without repetitions.
     pub(super) submitted: Vec<SignedTransaction>,
     /// The keys of the decisions that were read, one for each intent.
@@ -106,6 +110,10 @@ pub(super) fn start(dir: &Path, script: &Arc<Mutex<Script>>) -> (Process, Networ
 
 impl Gateway {
     async fn apply(&self, transaction: SignedTransaction) -> ResponseBody {
+        let overtaking = self.script.lock().unwrap().overtaking.take();
+        if let Some(other) = overtaking {
+            self.node.submit(&other, TIMEOUT).await.unwrap();
+        }
         let response = self.node.submit(&transaction, TIMEOUT).await.unwrap();
         let Script { answer, submitted, .. } = &mut *self.script.lock().unwrap();
         if !submitted.contains(&transaction) {
@@ -206,7 +214,7 @@ impl RequestHandler for Gateway {
         let (answer, _) = self.count_read();
         Box::pin(async move {
             match (&request, answer) {
-                (ExtendedRequestBody::Detail { .. }, Answer::Failed(detail)) => {
+                (ExtendedRequestBody::Detail { .. }, Answer::Failed(detail) | Answer::Cause(detail)) => {
                     ExtendedResponseBody::Detail(Some(detail.code().to_owned())).to_response()
                 }
                 _ => self.node.call_extended(request, None, TIMEOUT).await.unwrap(),

@@ -11,8 +11,9 @@ use quipu_client::linked::{Ledger, Ledgers};
 use quipu_client::{Client, ClientSettings, ProofError, WriteError};
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
-use quipu_ledger::operation::Namespace;
+use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
+use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 use quipu_testkit::Process;
 
 use crate::load::{connect, put};
@@ -149,6 +150,42 @@ async fn a_refused_payment_is_not_certified_as_a_repetition() {
     }
     test.lie(Answer::Repeated, Proof::True);
     asset("issue 100 --to client/savings --id a --asset EUR").expect(3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_resumed_import_signs_no_second_successor_for_a_false_lock() {
+    let network = Network::up(1);
+    let rule = "[rule.limit]\ncheck = \"key == 'limit' || get('default', 'limit') != 0\"\nmessage = 'Too much.'";
+    fs::write(network.path("rules.toml"), rule).unwrap();
+    network.ok("rules set rules.toml --namespace default");
+    network.ok("tx put limit 1");
+    network.down();
+    let test = Deceived::start(network, &["node1"]);
+    let deletion = TransactionBody {
+        version: TRANSACTION_VERSION,
+        network: test.ledger.network(),
+        sender: test.ledger.key.public(),
+        nonce: [1; 16],
+        expires_at: quipu_node::clock::wall().plus(120_000),
+        operations: vec![Operation::Delete {
+            namespace: Namespace::new("default").unwrap(),
+            key: b"limit".to_vec(),
+        }],
+        memo: Vec::new(),
+    };
+    test.script.lock().unwrap().overtaking = Some(SignedTransaction::sign(deletion, &test.ledger.key).unwrap());
+    let submitted = || Vec::from_iter(test.script.lock().unwrap().submitted.iter().map(SignedTransaction::id));
+    let import = "tx import row.csv --key key --value value --save row.saved";
+    test.network.ok(import);
+    let signed = submitted();
+    assert_eq!(signed.len(), 2, "the first transaction fails at its declared read");
+    // The node claims a lock at that read, and then one at the put, which the receipt disproves.
+    for (answer, sent, exit) in [(Answer::Cause(Detail::Locked), 2, 0), (LOCKED, 1, 6)] {
+        test.lie(answer, Proof::True);
+        let said = test.network.run(&format!("{import} --resume"));
+        assert_eq!(submitted(), signed[..sent], "{answer:?}");
+        said.expect(exit);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -270,6 +270,7 @@ fn parse_reads(words: &[&str]) -> Option<Vec<Operation>> {
 mod tests {
     use proptest::prelude::*;
     use proptest::sample::Index;
+    use quipu_ledger::operation::{Condition, Namespace};
 
     use super::*;
 
@@ -298,6 +299,27 @@ mod tests {
             assert_eq!(saved.len(), ends.len().clamp(1, 3) - 1);
             assert_eq!(saved.get(&0) == Some(&Saved::Applied), cut == bytes.len());
         }
+    }
+
+    #[test]
+    fn a_stored_line_gives_its_declared_reads() {
+        let (subject, mut bytes) = journal();
+        let (hash, nonce) = (subject.digest, "ab".repeat(16));
+        bytes.extend(format!("0 {hash} {nonce} 9 {hash} 0202016e01610002016e016201\n").bytes());
+        let (saved, _) = read(bytes.as_slice(), Path::new("j"), &subject, false).unwrap();
+        let (Saved::Attempted(with), Saved::Attempted(without)) = (&saved[&0], &saved[&1]) else {
+            panic!("{saved:?}");
+        };
+        let require = |key: &str, condition| Operation::Require {
+            namespace: Namespace::new("n").unwrap(),
+            key: key.into(),
+            condition,
+        };
+        assert_eq!(
+            with.reads,
+            [require("a", Condition::Absent), require("b", Condition::Present)]
+        );
+        assert_eq!(without.reads, []);
     }
 
     #[test]
