@@ -63,6 +63,6 @@ pub fn eval(
         let message = format!("cannot bind {name:?}: a name has letters, digits and `_`, and no leading digit");
         return Err(CompileError::new(source, 0, message));
     }
-    let program = parser::parse(source, &names, parser::UnknownNames::Allow)?;
+    let program = parser::parse(source, &names, parser::UnknownNames::Allow).map_err(|error| *error)?;
     Ok(Evaluator::new(&mut host::Bindings(bindings), budget).evaluate(&program))
 }

@@ -40,7 +40,7 @@ pub(super) struct Lexer<'a> {
 }
 
 impl<'a> Lexer<'a> {
-    pub(super) fn new(source: &'a str) -> Result<Self, CompileError> {
+    pub(super) fn new(source: &'a str) -> Result<Self, Box<CompileError>> {
         let literals = Pool::for_literals();
         let mut lexer = Self {
             source,
@@ -53,12 +53,12 @@ impl<'a> Lexer<'a> {
         lexer.advance().map(|()| lexer)
     }
 
-    pub(super) fn error(&self, offset: usize, message: impl Into<String>) -> CompileError {
-        CompileError::new(self.source, offset, message)
+    pub(super) fn error(&self, offset: usize, message: impl Into<String>) -> Box<CompileError> {
+        Box::new(CompileError::new(self.source, offset, message))
     }
 
     /// Consumes the current token.
-    pub(super) fn advance(&mut self) -> Result<(), CompileError> {
+    pub(super) fn advance(&mut self) -> Result<(), Box<CompileError>> {
         self.consumed = self.offset();
         self.rest = self.rest.trim_ascii_start();
         while self.rest.starts_with(b"//") {

@@ -34,7 +34,7 @@ const RESERVED: [&str; 17] = [
 impl Program {
     /// Compiles an expression that may use `variables`. The host is later asked for a variable by its index in there.
     pub fn compile(source: &str, variables: &[&str]) -> Result<Self, CompileError> {
-        parse(source, variables, UnknownNames::Refuse)
+        parse(source, variables, UnknownNames::Refuse).map_err(|error| *error)
     }
 }
 
@@ -51,7 +51,7 @@ pub(super) fn parse(source: &str, variables: &[&str], unknown: UnknownNames) -> 
             "the expression has {} bytes, and the limit is {MAX_SOURCE_BYTES}",
             source.len()
         );
-        return Err(CompileError::new(source, MAX_SOURCE_BYTES, message));
+        return Err(CompileError::new(source, MAX_SOURCE_BYTES, message).into());
     }
     let lexer = Lexer::new(source)?;
     let mut parser = Parser {
@@ -74,7 +74,8 @@ pub(super) fn parse(source: &str, variables: &[&str], unknown: UnknownNames) -> 
     })
 }
 
-type Parsed<T = NodeId> = Result<T, CompileError>;
+/// The error is boxed, because an unoptimised build reserves stack space for each result at each level of recursion.
+type Parsed<T = NodeId> = Result<T, Box<CompileError>>;
 
 struct Parser<'a> {
     lexer: Lexer<'a>,
@@ -88,7 +89,7 @@ struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn expected(&self, what: &str) -> CompileError {
+    fn expected(&self, what: &str) -> Box<CompileError> {
         match self.lexer.token {
             Token::End => self
                 .lexer
