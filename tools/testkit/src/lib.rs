@@ -5,11 +5,12 @@
 //! `cargo xtask test` run at full depth, from seed 1.
 //!
 //! [`S3Server`] is the S3 server that the tests of several crates start, and a [`Relay`] cuts an upload to it.
-//! [`reserve_address`] gives a test a port that stays its own.
+//! [`PostgresServer`] is their SQL database. [`reserve_address`] gives a test a port that stays its own.
 #![forbid(unsafe_code)]
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
 
 mod ports;
+mod postgres;
 mod process;
 mod relay;
 mod s3;
@@ -23,6 +24,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 pub use ports::{reserve_address, reserve_first};
+pub use postgres::PostgresServer;
 pub use process::{Process, deleted_below, print_logs_on_failure};
 pub use relay::Relay;
 pub use s3::S3Server;

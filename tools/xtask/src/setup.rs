@@ -113,6 +113,8 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
         let servers = [downloads::nginx(&target), downloads::seaweedfs(&target)];
         let servers = servers.iter().flatten().filter(|program| program.is_absolute());
         path.extend(servers.filter_map(|program| program.parent().map(Path::to_owned)));
+        // A folder that the test kit finds by itself may be /usr/bin, which must not move to the front.
+        path.extend(downloads::postgresql(&target).filter(|folder| folder.starts_with(&target)));
     }
     environment.push(path_with(&path));
     environment.extend(huge_pages());

@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quipu_testkit::PostgresServer;
+
 use crate::command;
 
 /// Earlier versions cannot read our manifests.
@@ -42,6 +44,11 @@ pub(crate) fn promtool(target: &Path) -> Option<PathBuf> {
 /// The etcd server.
 pub(crate) fn etcd(target: &Path) -> Option<PathBuf> {
     find("etcd", &target.join("etcd/usr/bin"))
+}
+
+/// The folder with PostgreSQL's server and client programs.
+pub(crate) fn postgresql(target: &Path) -> Option<PathBuf> {
+    PostgresServer::programs().or_else(|| PostgresServer::programs_below(&target.join("postgresql")))
 }
 
 /// nginx. Its directory is often not on the `PATH`, and it prints its version to standard error.
@@ -131,19 +138,37 @@ pub(super) fn install_etcd(target: &Path) {
     unpack("etcd-server", &target.join("etcd"));
 }
 
+/// Unpacks the server, the client, and the libraries that the system lacks, except those of Perl and the JIT compiler.
+pub(super) fn install_postgresql(target: &Path) {
+    let script = "version=$(apt-cache depends postgresql | sed -n 's/.*Depends: postgresql-\\([0-9]*\\)$/\\1/p') \
+        && libraries=$(apt-get install --simulate --no-install-recommends postgresql-$version \
+        | awk '/^Inst lib/ && $2 !~ /llvm|z3|perl|^libc[6-]/ { print $2 }') \
+        && apt-get download -qq postgresql-$version postgresql-client-$version $libraries \
+        && for file in *.deb; do dpkg-deb --extract $file partial || exit; done \
+        && if [ -d partial/lib ]; then cp -a partial/lib partial/usr; fi \
+        && mv partial/usr . && rm -r partial *.deb";
+    run_apt_script(script, &target.join("postgresql"));
+}
+
 /// Unpacks a Debian package into `folder`. Installing it would start its server.
 fn unpack(package: &str, folder: &Path) {
+    let script =
+        format!("apt-get download -qq {package} && dpkg-deb --extract {package}_*.deb . && rm {package}_*.deb");
+    run_apt_script(&script, folder);
+}
+
+/// Runs a shell script that downloads Debian packages into `folder`, if the system has apt.
+fn run_apt_script(script: &str, folder: &Path) {
     if command::output_of("apt-get", ["--version"]).is_none() || std::fs::create_dir_all(folder).is_err() {
         return;
     }
     if super::can_use_apt() {
         super::apt(&["update", "-qq"]);
     }
-    let script =
-        format!("apt-get download -qq {package} && dpkg-deb --extract {package}_*.deb . && rm {package}_*.deb");
     super::run_with_retries(
         Command::new("sh")
-            .args(["-c", &script])
+            .args(["-c", script])
+            .env("LC_ALL", "C")
             .current_dir(folder)
             .stderr(Stdio::null()),
     );

@@ -74,6 +74,9 @@ pub(super) const TESTS: &[Need] = &[
     debian("curl", "runs the manual's HTTP examples", |_| {
         version("curl", &["--version"])
     }),
+    debian("sqlite3", "runs the manual's SQL queries", |_| {
+        version("sqlite3", &["--version"])
+    }),
     debian("strace", "simulates power cuts and disk errors", |_| {
         version("strace", &["--version"])
     }),
@@ -177,6 +180,18 @@ pub(super) const TESTS: &[Need] = &[
         install: Some((
             "by unpacking Debian's package into the target folder",
             downloads::install_nginx,
+        )),
+        optional: true,
+    },
+    Need {
+        name: "PostgreSQL",
+        why: "is the database in tests of the SQL mirror",
+        advice: "put the folder with PostgreSQL's initdb, postgres and psql on the PATH",
+        find: |target| location(downloads::postgresql(target)),
+        package: None,
+        install: Some((
+            "by unpacking Debian's packages into the target folder",
+            downloads::install_postgresql,
         )),
         optional: true,
     },
