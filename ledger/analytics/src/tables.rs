@@ -4,6 +4,8 @@
 //! each aligned range of [`RANGE_BLOCKS`] heights. It executes nothing and keeps no state but the chain's context, so
 //! its memory does not grow with the chain. A later writer continues in the same directory, and replaces the files of
 //! the last range. The tables are as trustworthy as their source: no signature is checked here.
+//!
+//! [`write_rows`] gives the same rows to any other [`RowSink`], such as the SQL mirror.
 
 mod directory;
 mod error;
@@ -11,10 +13,13 @@ mod file;
 mod range;
 mod rows;
 mod schema;
+mod sink;
 mod state;
 mod writer;
 
 pub use self::error::TablesError;
 pub use self::range::RANGE_BLOCKS;
-pub use self::schema::Table;
+pub use self::rows::write_rows;
+pub use self::schema::{Column, ColumnType, Table};
+pub use self::sink::{Cell, RowSink};
 pub use self::writer::{TableWriter, TablesSummary};

@@ -1,5 +1,6 @@
-//! One Parquet file. Rows are buffered by column, and written as a row group when they reach a size in bytes.
+//! Parquet files. Rows are buffered by column, and written as a row group when they reach a size in bytes.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,44 +16,42 @@ use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::file::writer::SerializedFileWriter;
 use parquet::record::RowAccessor;
 use parquet::schema::parser::parse_message_type;
-use quipu_crypto::id::TimeMs;
 
 use super::error::{TablesError, at};
 use super::schema::{Format, Table};
+use super::sink::{Cell, RowSink};
 
 /// A row group ends with the row that brings its buffers to this size.
 const ROW_GROUP_BYTES: usize = 16 * 1024 * 1024;
 
-/// 9999-12-31T00:00:00Z. A deadline can be any number, but engines and their drivers fail on years of five digits.
-const LATEST_TIME: TimeMs = TimeMs(253_402_214_400_000);
-
 /// Columns whose values rarely repeat or can be large. A dictionary or statistics would only cost time.
 const UNINDEXED_COLUMNS: [&str; 4] = ["value", "value_text", "id", "transaction_id"];
 
-/// The value of one column in one row.
-#[derive(Clone, Copy)]
-pub(super) enum Cell<'a> {
-    Null,
-    Flag(bool),
-    Number(u64),
-    Time(TimeMs),
-    Decimal(i128),
-    Binary(&'a [u8]),
-    List(&'a [String]),
+/// The open files of one range, one for each table.
+pub(super) struct RangeFiles {
+    files: BTreeMap<Table, TableFile>,
+    format: Format,
 }
 
-impl<'a> Cell<'a> {
-    pub(super) const fn text(text: &'a str) -> Self {
-        Self::Binary(text.as_bytes())
+impl RangeFiles {
+    pub(super) fn create(path_of: impl Fn(Table) -> PathBuf, format: Format) -> Result<Self, TablesError> {
+        let create = |table: &Table| Ok((*table, TableFile::create(path_of(*table), *table, format)?));
+        let files = Table::ALL.iter().map(create).collect::<Result<_, _>>()?;
+        Ok(Self { files, format })
     }
 
-    /// The bytes as text, or null if they are not UTF-8.
-    pub(super) fn if_text(bytes: &'a [u8]) -> Self {
-        str::from_utf8(bytes).map_or(Self::Null, Self::text)
+    pub(super) fn finish(self) -> Result<(), TablesError> {
+        self.files.into_values().try_for_each(TableFile::finish)
     }
+}
 
-    pub(super) fn count(count: usize) -> Self {
-        Self::Number(u64::try_from(count).unwrap_or(u64::MAX))
+impl RowSink for RangeFiles {
+    type Error = TablesError;
+
+    fn push<'a>(&mut self, table: Table, parts: &[&[Cell<'a>]], appended: &[&[Cell<'a>]]) -> Result<(), TablesError> {
+        let appended = if self.format == Format::Linked { appended } else { &[] };
+        let file = self.files.get_mut(&table).expect("every table has a file");
+        file.push(parts, appended)
     }
 }
 
@@ -87,7 +86,7 @@ impl Column {
                 self.bytes.extend_from_slice(bytes);
                 self.lengths.push(bytes.len());
             }
-            Cell::Time(time) => self.push(Cell::Number(time.min(LATEST_TIME).0)),
+            Cell::Time(time) => self.push(Cell::Number(time.0)),
             Cell::Decimal(units) => self.push(Cell::Binary(&units.to_be_bytes())),
             Cell::List(items) => {
                 self.repetitions.push(0);
@@ -131,14 +130,14 @@ impl Column {
 }
 
 /// A file that is being written.
-pub(super) struct TableFile {
+struct TableFile {
     path: PathBuf,
     writer: SerializedFileWriter<File>,
     columns: Vec<Column>,
 }
 
 impl TableFile {
-    pub(super) fn create(path: PathBuf, table: Table, format: Format) -> Result<Self, TablesError> {
+    fn create(path: PathBuf, table: Table, format: Format) -> Result<Self, TablesError> {
         let mut properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::default()));
         for name in UNINDEXED_COLUMNS {
             properties = properties
@@ -158,7 +157,7 @@ impl TableFile {
     }
 
     /// Adds a row. The cells of `parts` and `appended`, one after another, are those of the table's columns.
-    pub(super) fn push<'a>(&mut self, parts: &[&[Cell<'a>]], appended: &[&[Cell<'a>]]) -> Result<(), TablesError> {
+    fn push<'a>(&mut self, parts: &[&[Cell<'a>]], appended: &[&[Cell<'a>]]) -> Result<(), TablesError> {
         let parts = parts.iter().chain(appended);
         let count: usize = parts.clone().map(|part| part.len()).sum();
         assert_eq!(count, self.columns.len(), "a row has one cell for each column");
@@ -172,7 +171,7 @@ impl TableFile {
     }
 
     /// Writes the remaining rows and the footer, and fsyncs the file.
-    pub(super) fn finish(mut self) -> Result<(), TablesError> {
+    fn finish(mut self) -> Result<(), TablesError> {
         if self.buffered() > 0 {
             self.write_row_group().map_err(write_error(&self.path))?;
         }

@@ -1,7 +1,6 @@
 //! The rows that a block adds to each table, in the order of the columns in `schema.rs`.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use quipu_ledger::asset::{self, Account, AssetAction, Instruction, InstructionId, Payment, PostingKind};
 use quipu_ledger::block::{BlockKind, Header};
@@ -15,36 +14,35 @@ use quipu_ledger::shard::{Bucket, plain_key};
 use quipu_ledger::step::Step;
 use quipu_ledger::transaction::SignedTransaction;
 
-use super::error::TablesError;
-use super::file::Cell::{self, Binary, Decimal, Flag, List, Null, Number, Time};
-use super::file::TableFile;
-use super::schema::{Format, Table};
+use super::schema::Table;
+use super::sink::Cell::{self, Binary, Decimal, Flag, List, Null, Number};
+use super::sink::RowSink;
 
-type Written = Result<(), TablesError>;
+type Written<S> = Result<(), <S as RowSink>::Error>;
 
-/// The open files of one range, one for each table.
-pub(super) struct RangeFiles {
-    files: BTreeMap<Table, TableFile>,
-    format: Format,
+/// Passes the rows of a block to `sink`. `before` is the context before the block, or `None` for block 0: a policy
+/// applies only from the block after the one that sets it.
+///
+/// # Errors
+/// The sink's first error.
+pub fn write_rows<S: RowSink>(
+    sink: &mut S,
+    recorded: &RecordedBlock,
+    before: Option<&ChainContext>,
+) -> Result<(), S::Error> {
+    BlockRows { sink }.add_block(recorded, before)
 }
 
-impl RangeFiles {
-    pub(super) fn create(path_of: impl Fn(Table) -> PathBuf, format: Format) -> Result<Self, TablesError> {
-        let create = |table: &Table| Ok((*table, TableFile::create(path_of(*table), *table, format)?));
-        let files = Table::ALL.iter().map(create).collect::<Result<_, _>>()?;
-        Ok(Self { files, format })
-    }
+/// Writes the rows of one block.
+struct BlockRows<'a, S> {
+    sink: &'a mut S,
+}
 
-    pub(super) fn finish(self) -> Written {
-        self.files.into_values().try_for_each(TableFile::finish)
-    }
-
-    /// Adds the rows of a block. `before` is the context before it: a policy applies only from the block after the one
-    /// that sets it.
-    pub(super) fn add_block(&mut self, recorded: &RecordedBlock, before: Option<&ChainContext>) -> Written {
+impl<S: RowSink> BlockRows<'_, S> {
+    fn add_block(&mut self, recorded: &RecordedBlock, before: Option<&ChainContext>) -> Written<S> {
         let (block, header) = (recorded.block(), recorded.block().header());
         let (hash, previous) = (block.hash().to_string(), header.previous.to_string());
-        let (height, time) = (Number(header.height.get()), Time(header.time));
+        let (height, time) = (Number(header.height.get()), Cell::time(header.time));
         let kind = match header.kind {
             BlockKind::Opening => "opening",
             BlockKind::Transactions => "transactions",
@@ -69,11 +67,11 @@ impl RangeFiles {
         ];
         let ledger = header.network.to_string();
         let ledger = Cell::text(&ledger);
-        self.push(Table::Blocks, &[&row], &[&[ledger]])?;
+        self.sink.push(Table::Blocks, &[&row], &[&[ledger]])?;
         for member in block.membership().iter().flat_map(|membership| &membership.members) {
             let key = member.key.to_string();
             let names = [&member.name, &member.organisation, &key].map(|name| Cell::text(name));
-            self.push(
+            self.sink.push(
                 Table::Members,
                 &[&[height, time], &names, &[List(&member.roles)]],
                 &[&[ledger]],
@@ -90,18 +88,18 @@ impl RangeFiles {
         ledger: Cell<'_>,
         before: &ChainContext,
         (position, transaction, outcome): (u32, &SignedTransaction, Outcome),
-    ) -> Written {
+    ) -> Written<S> {
         let (body, membership) = (transaction.body(), before.tip().membership());
         let (id, sender) = (transaction.id().to_string(), body.sender.to_string());
         let (height, position) = (Number(header.height.get()), Number(position.into()));
-        let (time, id) = (Time(header.time), Cell::text(&id));
+        let (time, id) = (Cell::time(header.time), Cell::text(&id));
         let [member, organisation] = membership.member(&body.sender).map_or([Null; 2], |member| {
             [Cell::text(&member.name), Cell::text(&member.organisation)]
         });
         let details = [
             Cell::count(body.operations.len()),
             Cell::count(transaction.bytes().len()),
-            Time(body.expires_at),
+            Cell::time(body.expires_at),
             Binary(&body.memo),
             Cell::if_text(&body.memo),
         ];
@@ -114,7 +112,7 @@ impl RangeFiles {
             .map(|intent| intent.id().to_string());
         let end = [intent.as_deref().map_or(Null, Cell::text), ledger];
         let appended = step_cells(step.as_ref(), is_applied);
-        self.push(
+        self.sink.push(
             Table::Transactions,
             &[&start, &outcome_cells(outcome), &details],
             &[&appended, &end],
@@ -162,7 +160,7 @@ impl RangeFiles {
         operation: &Operation,
         is_applied: bool,
         appended: &[&[Cell<'_>]],
-    ) -> Written {
+    ) -> Written<S> {
         let version_text;
         let (kind, details) = match operation {
             Operation::Put { value, .. } => ("put", [Binary(value), Null, Null]),
@@ -182,16 +180,16 @@ impl RangeFiles {
         };
         let key = operation.key();
         let start = [Flag(is_applied), Cell::text(kind), Binary(key), Cell::if_text(key)];
-        self.push(Table::Operations, &[origin, &start, &details], appended)
+        self.sink.push(Table::Operations, &[origin, &start, &details], appended)
     }
 
-    fn add_write(&mut self, origin: &[Cell<'_>], operation: &Operation, appended: &[&[Cell<'_>]]) -> Written {
+    fn add_write(&mut self, origin: &[Cell<'_>], operation: &Operation, appended: &[&[Cell<'_>]]) -> Written<S> {
         let key = [Binary(operation.key()), Cell::if_text(operation.key())];
         let value = match operation {
             Operation::Put { value, .. } => [Binary(value), Cell::if_text(value), Flag(false)],
             _ => [Null, Null, Flag(true)],
         };
-        self.push(Table::Writes, &[origin, &key, &value], appended)
+        self.sink.push(Table::Writes, &[origin, &key, &value], appended)
     }
 
     fn add_instruction(
@@ -200,9 +198,9 @@ impl RangeFiles {
         membership: &Membership,
         id: &InstructionId,
         instruction: &Instruction,
-    ) -> Written {
+    ) -> Written<S> {
         let mut rows = InstructionRows {
-            files: self,
+            sink: self.sink,
             origin,
             end,
             membership,
@@ -217,7 +215,7 @@ impl RangeFiles {
             }
             AssetAction::Open(account) => rows.push(Table::Accounts, account, &[]),
             AssetAction::Hold { payment, deadline } => {
-                let details = [Decimal(payment.amount.units()), Time(*deadline)];
+                let details = [Decimal(payment.amount.units()), Cell::time(*deadline)];
                 rows.add_hold(PostingKind::Hold, &id.id, [&payment.from, &payment.to], details)
             }
             AssetAction::Post { hold, payment } => {
@@ -231,19 +229,11 @@ impl RangeFiles {
                 .map_or(Ok(()), |(kind, payment)| rows.add_payment(kind, &id.id, &payment)),
         }
     }
-
-    fn push(&mut self, table: Table, parts: &[&[Cell<'_>]], appended: &[&[Cell<'_>]]) -> Written {
-        let appended = if self.format == Format::Linked { appended } else { &[] };
-        self.files
-            .get_mut(&table)
-            .expect("every table has a file")
-            .push(parts, appended)
-    }
 }
 
 /// Writes the rows of one applied instruction.
-struct InstructionRows<'a> {
-    files: &'a mut RangeFiles,
+struct InstructionRows<'a, S> {
+    sink: &'a mut S,
     origin: &'a [Cell<'a>],
     /// The columns `intent` and `ledger`.
     end: &'a [Cell<'a>],
@@ -251,8 +241,8 @@ struct InstructionRows<'a> {
     asset: &'a Name,
 }
 
-impl InstructionRows<'_> {
-    fn add_payment(&mut self, kind: PostingKind, id: &Name, Payment { from, to, amount }: &Payment) -> Written {
+impl<S: RowSink> InstructionRows<'_, S> {
+    fn add_payment(&mut self, kind: PostingKind, id: &Name, Payment { from, to, amount }: &Payment) -> Written<S> {
         for (account, other, units) in [(from, to, amount.units().saturating_neg()), (to, from, amount.units())] {
             let other = other.to_text(self.membership);
             let [other, kind, id] = [&other, kind.name(), id.as_str()].map(Cell::text);
@@ -261,16 +251,22 @@ impl InstructionRows<'_> {
         Ok(())
     }
 
-    fn add_hold(&mut self, kind: PostingKind, id: &Name, [from, to]: [&Account; 2], details: [Cell<'_>; 2]) -> Written {
+    fn add_hold(
+        &mut self,
+        kind: PostingKind,
+        id: &Name,
+        [from, to]: [&Account; 2],
+        details: [Cell<'_>; 2],
+    ) -> Written<S> {
         let (to, [amount, deadline]) = (to.to_text(self.membership), details);
         let [to, kind, id] = [&to, kind.name(), id.as_str()].map(Cell::text);
         self.push(Table::Holds, from, &[to, kind, id, amount, deadline])
     }
 
-    fn push(&mut self, table: Table, account: &Account, details: &[Cell<'_>]) -> Written {
+    fn push(&mut self, table: Table, account: &Account, details: &[Cell<'_>]) -> Written<S> {
         let (name, id) = (account.to_text(self.membership), account_id(account));
         let account = [self.asset.as_str(), &name, &id].map(Cell::text);
-        self.files.push(table, &[self.origin, &account, details], &[self.end])
+        self.sink.push(table, &[self.origin, &account, details], &[self.end])
     }
 }
 

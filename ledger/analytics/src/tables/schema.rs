@@ -2,6 +2,8 @@
 //!
 //! All integers are signed, because Spark reads an unsigned 64-bit column as a decimal.
 
+use self::ColumnType::{Binary, Decimal, Flag, List, Number, Text, Time};
+
 /// One of the tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -35,104 +37,178 @@ pub(super) enum Format {
     Linked,
 }
 
-const BLOCKS: &str = "
-    required int64 height;
-    required int64 time (TIMESTAMP(MILLIS, true));
-    required binary hash (STRING);
-    required binary previous (STRING);
-    required binary kind (STRING);
-    required int64 term;
-    required int64 proposer;
-    required int64 membership;
-    required int64 transactions;
-    required int64 failed;
-    required int64 bytes;";
+/// A column of a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Column {
+    /// The name in SQL.
+    pub name: &'static str,
+    /// The type of the column's values.
+    pub kind: ColumnType,
+    /// Whether the column can be NULL.
+    pub is_optional: bool,
+}
 
-const TRANSACTIONS: &str = "
-    required int64 height;
-    required int64 position;
-    required int64 time (TIMESTAMP(MILLIS, true));
-    required binary id (STRING);
-    required binary sender (STRING);
-    optional binary member (STRING);
-    optional binary organisation (STRING);
-    required binary outcome (STRING);
-    optional int64 failed_operation;
-    required int64 operations;
-    required int64 bytes;
-    required int64 expires_at (TIMESTAMP(MILLIS, true));
-    required binary memo;
-    optional binary memo_text (STRING);";
+/// The type of a [`Column`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ColumnType {
+    /// A boolean.
+    Flag,
+    /// A signed 64-bit integer.
+    Number,
+    /// A UTC timestamp in milliseconds.
+    Time,
+    /// An integer of at most 38 digits.
+    Decimal,
+    /// Any bytes.
+    Binary,
+    /// UTF-8 text.
+    Text,
+    /// A list of texts.
+    List,
+}
 
-const MEMBERS: &str = "
-    required int64 height;
-    required int64 time (TIMESTAMP(MILLIS, true));
-    required binary member (STRING);
-    required binary organisation (STRING);
-    required binary key (STRING);
-    required group roles (LIST) { repeated group list { required binary element (STRING); } }";
+impl ColumnType {
+    const fn required(self, name: &'static str) -> Column {
+        Column {
+            name,
+            kind: self,
+            is_optional: false,
+        }
+    }
+
+    const fn optional(self, name: &'static str) -> Column {
+        Column {
+            name,
+            kind: self,
+            is_optional: true,
+        }
+    }
+}
+
+impl Column {
+    fn parquet_field(&self) -> String {
+        let (physical, rest) = match self.kind {
+            Flag => ("boolean", ";"),
+            Number => ("int64", ";"),
+            Time => ("int64", "(TIMESTAMP(MILLIS, true));"),
+            Decimal => ("fixed_len_byte_array(16)", "(DECIMAL(38, 0));"),
+            Binary => ("binary", ";"),
+            Text => ("binary", "(STRING);"),
+            List => (
+                "group",
+                "(LIST) { repeated group list { required binary element (STRING); } }",
+            ),
+        };
+        let repetition = if self.is_optional { "optional" } else { "required" };
+        format!("{repetition} {physical} {} {rest} ", self.name)
+    }
+}
+
+const BLOCKS: &[Column] = &[
+    Number.required("height"),
+    Time.required("time"),
+    Text.required("hash"),
+    Text.required("previous"),
+    Text.required("kind"),
+    Number.required("term"),
+    Number.required("proposer"),
+    Number.required("membership"),
+    Number.required("transactions"),
+    Number.required("failed"),
+    Number.required("bytes"),
+];
+
+const TRANSACTIONS: &[Column] = &[
+    Number.required("height"),
+    Number.required("position"),
+    Time.required("time"),
+    Text.required("id"),
+    Text.required("sender"),
+    Text.optional("member"),
+    Text.optional("organisation"),
+    Text.required("outcome"),
+    Number.optional("failed_operation"),
+    Number.required("operations"),
+    Number.required("bytes"),
+    Time.required("expires_at"),
+    Binary.required("memo"),
+    Text.optional("memo_text"),
+];
+
+const MEMBERS: &[Column] = &[
+    Number.required("height"),
+    Time.required("time"),
+    Text.required("member"),
+    Text.required("organisation"),
+    Text.required("key"),
+    List.required("roles"),
+];
 
 /// The first columns of each table whose rows come from operations.
-const ORIGIN: &str = "
-    required int64 height;
-    required int64 position;
-    required int64 operation;
-    required int64 time (TIMESTAMP(MILLIS, true));
-    required binary transaction_id (STRING);
-    optional binary member (STRING);
-    optional binary organisation (STRING);
-    required binary namespace (STRING);";
+const ORIGIN: &[Column] = &[
+    Number.required("height"),
+    Number.required("position"),
+    Number.required("operation"),
+    Time.required("time"),
+    Text.required("transaction_id"),
+    Text.optional("member"),
+    Text.optional("organisation"),
+    Text.required("namespace"),
+];
 
-const OPERATIONS: &str = "
-    required boolean applied;
-    required binary kind (STRING);
-    required binary key;
-    optional binary key_text (STRING);
-    optional binary value;
-    optional binary condition (STRING);
-    optional binary required_version (STRING);";
+const OPERATIONS: &[Column] = &[
+    Flag.required("applied"),
+    Text.required("kind"),
+    Binary.required("key"),
+    Text.optional("key_text"),
+    Binary.optional("value"),
+    Text.optional("condition"),
+    Text.optional("required_version"),
+];
 
-const WRITES: &str = "
-    required binary key;
-    optional binary key_text (STRING);
-    optional binary value;
-    optional binary value_text (STRING);
-    required boolean deleted;";
+const WRITES: &[Column] = &[
+    Binary.required("key"),
+    Text.optional("key_text"),
+    Binary.optional("value"),
+    Text.optional("value_text"),
+    Flag.required("deleted"),
+];
 
 /// The columns after [`ORIGIN`] of each table whose rows come from instructions.
-const ACCOUNT: &str = "
-    required binary asset (STRING);
-    required binary account (STRING);
-    required binary account_id (STRING);";
+const ACCOUNT: &[Column] = &[
+    Text.required("asset"),
+    Text.required("account"),
+    Text.required("account_id"),
+];
 
-const ASSETS: &str = "
-    required int64 decimals;
-    optional fixed_len_byte_array(16) cap (DECIMAL(38, 0));";
+const ASSETS: &[Column] = &[Number.required("decimals"), Decimal.optional("cap")];
 
-const POSTINGS: &str = "
-    required binary counterparty (STRING);
-    required binary kind (STRING);
-    required binary instruction_id (STRING);
-    required fixed_len_byte_array(16) amount (DECIMAL(38, 0));";
+const POSTINGS: &[Column] = &[
+    Text.required("counterparty"),
+    Text.required("kind"),
+    Text.required("instruction_id"),
+    Decimal.required("amount"),
+];
 
-const HOLDS: &str = "
-    required binary counterparty (STRING);
-    required binary kind (STRING);
-    required binary hold_id (STRING);
-    optional fixed_len_byte_array(16) amount (DECIMAL(38, 0));
-    optional int64 deadline (TIMESTAMP(MILLIS, true));";
+const HOLDS: &[Column] = &[
+    Text.required("counterparty"),
+    Text.required("kind"),
+    Text.required("hold_id"),
+    Decimal.optional("amount"),
+    Time.optional("deadline"),
+];
 
 /// The columns that [`Format::Linked`] appends.
-const STEP: &str = "
-    optional binary step (STRING);
-    optional binary decision (STRING);";
-const PLAIN_KEY: &str = "
-    required binary plain_key;
-    optional binary plain_key_text (STRING);
-    optional int64 bucket;
-    required boolean moved;";
-const INTENT: &str = "optional binary intent (STRING);";
-const LEDGER: &str = "required binary ledger (STRING);";
+const STEP: &[Column] = &[Text.optional("step"), Text.optional("decision")];
+const PLAIN_KEY: &[Column] = &[
+    Binary.required("plain_key"),
+    Text.optional("plain_key_text"),
+    Number.optional("bucket"),
+    Flag.required("moved"),
+];
+const INTENT: &[Column] = &[Text.optional("intent")];
+const LEDGER: &[Column] = &[Text.required("ledger")];
 
 impl Table {
     /// Every table.
@@ -164,9 +240,20 @@ impl Table {
         }
     }
 
+    /// The table's columns, in the order of a row's cells.
+    #[must_use]
+    pub fn columns(self) -> Vec<Column> {
+        self.columns_in(Format::Linked)
+    }
+
     /// The columns in Parquet's schema language.
     pub(super) fn schema(self, format: Format) -> String {
-        let columns: &[&str] = match self {
+        let fields: String = self.columns_in(format).iter().map(Column::parquet_field).collect();
+        format!("message {} {{ {fields} }}", self.name())
+    }
+
+    fn columns_in(self, format: Format) -> Vec<Column> {
+        let columns: &[&[Column]] = match self {
             Self::Blocks => &[BLOCKS],
             Self::Transactions => &[TRANSACTIONS],
             Self::Operations => &[ORIGIN, OPERATIONS],
@@ -177,18 +264,13 @@ impl Table {
             Self::Postings => &[ORIGIN, ACCOUNT, POSTINGS],
             Self::Holds => &[ORIGIN, ACCOUNT, HOLDS],
         };
-        let appended: &[&str] = match self {
+        let appended: &[&[Column]] = match self {
             _ if format == Format::Basic => &[],
             Self::Blocks | Self::Members => &[LEDGER],
             Self::Transactions => &[STEP, INTENT, LEDGER],
             Self::Operations | Self::Writes => &[PLAIN_KEY, INTENT, LEDGER],
             Self::Assets | Self::Accounts | Self::Postings | Self::Holds => &[INTENT, LEDGER],
         };
-        format!(
-            "message {} {{ {} {} }}",
-            self.name(),
-            columns.concat(),
-            appended.concat()
-        )
+        [columns, appended].concat().concat()
     }
 }

@@ -9,9 +9,9 @@ use quipu_ledger::rules::ChainTip;
 
 use super::directory::Directory;
 use super::error::TablesError;
-use super::file::read_block_hash;
+use super::file::{RangeFiles, read_block_hash};
 use super::range::HeightRange;
-use super::rows::RangeFiles;
+use super::rows::write_rows;
 use super::schema::{Format, Table};
 use super::state::ExportState;
 
@@ -152,7 +152,7 @@ impl TableWriter {
             }
         }
         if let Some(files) = &mut self.files {
-            files.add_block(recorded, self.context.as_ref())?;
+            write_rows(files, recorded, self.context.as_ref())?;
         }
         if self.height() < Some(height) {
             let count = u64::try_from(recorded.outcomes().len()).unwrap_or(u64::MAX);
