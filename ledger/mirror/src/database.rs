@@ -1,0 +1,302 @@
+//! Creates and checks the tables, and commits batches. What differs between the databases is behind [`Connection`].
+
+mod postgres;
+mod sqlite;
+mod tls;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quipu_analytics::tables::ColumnType;
+use quipu_crypto::id::NetworkId;
+use quipu_ledger::governance::SYSTEM_NAMESPACE;
+
+use crate::batch::{BalanceChanges, Batch, Changes, HOLD_KEY, StateChange};
+use crate::error::MirrorError;
+use crate::position::Position;
+use crate::row::Row;
+use crate::schema::{
+    BALANCES, CHAIN_TABLES, Column, Dialect, OTHER_NAMES, POSITIONS, SCHEMA_VERSION, STATE, Sql, SqlTable, all_tables,
+    names,
+};
+use crate::target::{Location, Target};
+
+/// How long a statement waits for a lock, such as that of another mirror or of a user's `CREATE INDEX`.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Result<T, E = MirrorError> = std::result::Result<T, E>;
+
+/// A connection to either database. Dropping it rolls its transaction back.
+trait Connection: Send {
+    /// Runs statements without parameters.
+    fn execute(&self, statements: &str) -> Result<()>;
+
+    /// Runs a statement on input rows with these columns (see [`Sql`]), and returns all resulting rows.
+    fn query(&self, statement: &str, columns: &[Column], rows: &[&Row]) -> Result<Vec<Row>>;
+
+    /// Inserts rows in the fastest way.
+    fn append(&self, sql: &Sql, table: &SqlTable, rows: &[&Row]) -> Result<()>;
+
+    /// Begins a transaction that writes. Exclusive ones run one at a time.
+    fn begin(&self, is_exclusive: bool) -> Result<()>;
+
+    /// A row for each table, view and index: its name, and a field that is NULL unless it is a table of the mirror.
+    fn relations(&self) -> Result<Vec<Row>>;
+
+    /// Makes the database ready for the tables. It is called only once no foreign table is in the way.
+    fn prepare(&self) -> Result<()>;
+
+    fn select(&self, statement: &str) -> Result<Vec<Row>> {
+        self.query(statement, &[], &[&Row::default()])
+    }
+}
+
+/// The database of a mirror.
+///
+/// Each method connects if necessary, and then creates or checks the tables. Any error closes the connection, so a retry
+/// is just another call. The methods block, and must not be called from an async task.
+pub struct Database {
+    target: Target,
+    session: Option<Session>,
+}
+
+impl Database {
+    /// A database that is not connected yet.
+    #[must_use]
+    pub const fn new(target: Target) -> Self {
+        Self { target, session: None }
+    }
+
+    /// The positions of all ledgers of which the tables have a block.
+    ///
+    /// # Errors
+    /// If the database cannot be used, or its tables are not a mirror's of this version.
+    pub fn positions(&mut self) -> Result<Vec<Position>> {
+        self.with_session(Session::positions)
+    }
+
+    /// The position of the ledger `network`. A ledger that is new to the tables gets `name`, or its network id if that
+    /// name is empty, too long or taken. `shards` are the ledgers with which it may share the tables.
+    ///
+    /// # Errors
+    /// Like [`Self::positions`], and if the tables have only other ledgers.
+    pub fn position(&mut self, name: &str, network: NetworkId, shards: &[NetworkId]) -> Result<Position> {
+        self.with_session(|session| {
+            Position::before_genesis(session.sql.dialect, name, network, shards).among(&session.positions()?)
+        })
+    }
+
+    /// Writes a batch in one transaction. Returns `false` and writes nothing if the ledger is not at the batch's start,
+    /// because another mirror was faster or the database was restored. The caller then reads the position again.
+    ///
+    /// # Errors
+    /// Like [`Self::position`]. The batch may have been committed nonetheless, so the caller reads the position again.
+    pub fn commit(&mut self, batch: &Batch) -> Result<bool> {
+        let Some(end) = batch.end().row().filter(|_| !batch.is_empty()) else {
+            return Ok(true);
+        };
+        self.with_session(|session| {
+            session.connection.begin(batch.start.context.is_none())?;
+            let is_next = session.move_position(&batch.start, &end)?;
+            if is_next {
+                session.write(&batch.changes)?;
+            }
+            session
+                .connection
+                .execute(if is_next { "COMMIT" } else { "ROLLBACK" })?;
+            Ok(is_next)
+        })
+    }
+
+    /// The keys and values of the ledger's ring records in `state`, which list the shards of each sharded namespace.
+    pub(crate) fn rings(&mut self, position: &Position) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        let columns = ["ledger", "namespace"].map(|name| Column::new(name, ColumnType::Text));
+        let rows = self.with_session(|Session { connection, sql }| {
+            let binary = if sql.dialect == Dialect::Postgres {
+                "bytea"
+            } else {
+                "BLOB"
+            };
+            let range = format!("key >= CAST('ring/' AS {binary}) AND key < CAST('ring0' AS {binary})");
+            let statement = format!("SELECT key, value {} AND {range}", sql.matching(STATE.name, &columns));
+            connection.query(&statement, &columns, &[&Row::of(&[position.name(), SYSTEM_NAMESPACE])])
+        })?;
+        let pair = |row: &Row| Some((row.fields().next()??.to_vec(), row.fields().last()??.to_vec()));
+        Ok(rows.iter().filter_map(pair).collect())
+    }
+
+    fn with_session<T>(&mut self, work: impl FnOnce(&Session) -> Result<T>) -> Result<T> {
+        let session = self.session.take().map_or_else(|| Session::open(&self.target), Ok)?;
+        let result = work(&session).map_err(|error| session.diagnose(error))?;
+        self.session = Some(session);
+        Ok(result)
+    }
+}
+
+/// A connection to a database that has the mirror's tables.
+struct Session {
+    connection: Box<dyn Connection>,
+    sql: Sql,
+}
+
+impl Session {
+    fn open(target: &Target) -> Result<Self> {
+        let connection: Box<dyn Connection> = match &target.0 {
+            Location::Sqlite(path) => Box::new(sqlite::open(path)?),
+            Location::Postgres(server) => Box::new(postgres::Postgres::connect(server)?),
+        };
+        let session = Self {
+            connection,
+            sql: Sql::new(target.schema()),
+        };
+        let has_tables = session.has_tables()?;
+        session.connection.prepare()?;
+        if !has_tables {
+            session.connection.begin(true)?;
+            if !session.has_tables()? {
+                session.connection.execute(&session.sql.create_all())?;
+            }
+            session.connection.execute("COMMIT")?;
+        }
+        Ok(session)
+    }
+
+    /// Whether all tables exist, or else none. Anything between is an error.
+    fn has_tables(&self) -> Result<bool> {
+        let rows = self.connection.relations()?;
+        let relations = rows
+            .iter()
+            .map(|row| (row.fields().next().flatten(), row.fields().all(|field| field.is_some())));
+        let relations = BTreeMap::from_iter(relations);
+        let is_ours = |name: &str| relations.get(&Some(name.as_bytes())).copied();
+        let tables = || all_tables().map(|table| table.name);
+        if is_ours(POSITIONS.name) == Some(true) {
+            // A later version may have other tables.
+            self.check_version()?;
+        }
+        let exists = tables().any(|name| is_ours(name) == Some(true));
+        let mut needed = tables().chain(OTHER_NAMES.into_iter().filter(|_| !exists));
+        if let Some(name) = needed.find(|name| is_ours(name) == Some(false)) {
+            return Err(MirrorError::ForeignTable(name.to_owned()));
+        }
+        match tables().find(|name| is_ours(name).is_none()) {
+            Some(name) if exists => Err(MirrorError::Damaged(format!("table `{name}` is missing"))),
+            _ => Ok(exists),
+        }
+    }
+
+    /// Replaces a statement's error with its cause, if a table has been dropped or replaced since the session began.
+    fn diagnose(&self, error: MirrorError) -> MirrorError {
+        let MirrorError::Refused(_) = error else { return error };
+        // This fails if no transaction is open.
+        drop(self.connection.execute("ROLLBACK"));
+        match self.has_tables() {
+            Ok(false) => MirrorError::Damaged("they have been dropped".to_owned()),
+            Ok(true) | Err(MirrorError::Refused(_) | MirrorError::Unavailable(_)) => error,
+            Err(cause) => cause,
+        }
+    }
+
+    fn check_version(&self) -> Result<()> {
+        let statement = format!("SELECT max(schema_version) FROM {}quipu_mirror", self.sql.prefix);
+        let number = |row: &Row| {
+            i64::from_be_bytes(row.fields().next()??.try_into().ok()?)
+                .try_into()
+                .ok()
+        };
+        match self.connection.select(&statement)?.first().and_then(number) {
+            Some(version) if version > SCHEMA_VERSION => Err(MirrorError::NewerSchema(version)),
+            _ => Ok(()),
+        }
+    }
+
+    fn positions(&self) -> Result<Vec<Position>> {
+        self.check_version()?;
+        let (prefix, columns) = (&self.sql.prefix, names(&POSITIONS.columns));
+        let rows = self
+            .connection
+            .select(&format!("SELECT {columns} FROM {prefix}quipu_mirror ORDER BY ledger"))?;
+        let positions: Option<_> = rows.iter().map(|row| Position::of_row(self.sql.dialect, row)).collect();
+        positions.ok_or_else(|| MirrorError::Damaged("a row of `quipu_mirror` has been changed".to_owned()))
+    }
+
+    /// Compare-and-swap of the ledger's position. The row stays locked until the transaction ends.
+    fn move_position(&self, start: &Position, end: &Row) -> Result<bool> {
+        let (prefix, columns) = (&self.sql.prefix, &POSITIONS.columns);
+        let statement = if let Some(context) = start.context() {
+            let (names, input, hash) = (names(columns), self.sql.input(columns), context.tip().id().hash);
+            // A block's hash, which is hex digits, also identifies its network and its height.
+            format!(
+                "UPDATE {prefix}quipu_mirror SET ({names}) = ({input}) \
+                 WHERE hash = '{hash}' AND schema_version = {SCHEMA_VERSION}"
+            )
+        } else {
+            // The transaction is exclusive, so no mirror of another network can pass this check at the same time.
+            let current = start.clone().among(&self.positions()?)?;
+            if current.context.is_some() || current.name != start.name {
+                return Ok(false);
+            }
+            self.sql.insert(&POSITIONS)
+        };
+        let moved = self
+            .connection
+            .query(&format!("{statement} RETURNING 1"), columns, &[end]);
+        Ok(!moved.map_err(|error| error.in_table(POSITIONS.name))?.is_empty())
+    }
+
+    fn write(&self, changes: &Changes) -> Result<()> {
+        for (source, table) in CHAIN_TABLES.iter() {
+            let rows = Vec::from_iter(changes.appended.get(source).into_iter().flatten());
+            self.connection
+                .append(&self.sql, table, &rows)
+                .map_err(|error| error.in_table(table.name))?;
+        }
+        self.write_state(changes).map_err(|error| error.in_table(STATE.name))?;
+        self.write_balances(&changes.balances)
+            .map_err(|error| error.in_table(BALANCES.name))
+    }
+
+    fn write_state(&self, changes: &Changes) -> Result<()> {
+        let (mut deleted, mut put) = (Vec::new(), Vec::new());
+        for change in changes.state.values() {
+            match change {
+                StateChange::Delete(key) => deleted.push(key),
+                StateChange::Put(row) => put.push(row),
+            }
+        }
+        // Deletes come first, so that a value can pass to another key under a user's unique index.
+        let delete = format!("DELETE {}", self.sql.matching(STATE.name, &STATE.key));
+        self.connection.query(&delete, &STATE.key, &deleted)?;
+        self.upsert(&STATE, &put)
+    }
+
+    /// `holds` has the batch's own rows by now.
+    fn write_balances(&self, changes: &BalanceChanges) -> Result<()> {
+        let select = |amounts: &str, table: &str, key: &[Column], rows: &[Row]| {
+            let statement = format!(
+                "SELECT {}, {amounts} {}",
+                names(&BALANCES.key),
+                self.sql.matching(table, key)
+            );
+            self.connection.query(&statement, key, &Vec::from_iter(rows))
+        };
+        let (balance, release) = (
+            "CAST(available AS text), CAST(held AS text)",
+            "CAST(amount AS text), '-' || amount",
+        );
+        let mut stored = select(balance, BALANCES.name, &BALANCES.key, &changes.keys())?;
+        stored.extend(select(release, "holds", &HOLD_KEY, &changes.closed_holds)?);
+        let damaged = || MirrorError::Damaged("a row of `balances` or `holds` has been changed or deleted".to_owned());
+        let rows = changes
+            .clone()
+            .into_rows(self.sql.dialect, &stored)
+            .ok_or_else(damaged)?;
+        self.upsert(&BALANCES, &Vec::from_iter(&rows))
+    }
+
+    fn upsert(&self, table: &SqlTable, rows: &[&Row]) -> Result<()> {
+        self.connection
+            .query(&self.sql.upsert(table), &table.columns, rows)
+            .map(drop)
+    }
+}

@@ -1,0 +1,147 @@
+//! Other mirrors and users work in the same database.
+
+use std::{fs, thread};
+
+use quipu_ledger::recorded::RecordedBlock;
+use quipu_mirror::MirrorError;
+
+use super::{NewTables, Tables, assert_fails, batch, mirror, position};
+use crate::fixture::put;
+use crate::generated::names::ALICE;
+use crate::harness::{Ledger, SPREAD, pay};
+
+pub fn check_all(new: NewTables<'_>) {
+    let chain = chain();
+    a_batch_applies_only_at_its_start(new, &chain);
+    racing_mirrors_write_each_block_once(&new("race"), &chain);
+    a_users_index_can_stop_the_mirror_until_it_is_dropped(&new("indexed"), &chain);
+    foreign_tables_are_left_alone(new, &chain);
+    changed_tables_are_reported(new, &chain);
+}
+
+/// Its last block has a payment, and two keys with the same value.
+pub fn chain() -> Vec<RecordedBlock> {
+    let mut chain = Ledger::new(0).chain;
+    let [first, second] = ["a", "b"].map(|key| put(SPREAD, key, r#"{"name": "\u00e9\u001b"}"#));
+    chain.send([first, second, pay("rent", "alice", "bob", 7)].map(|write| (ALICE, write)));
+    chain.recorded()
+}
+
+fn a_batch_applies_only_at_its_start(new: NewTables<'_>, chain: &[RecordedBlock]) {
+    let (mut database, mut restored) = (new("once").open(), new("restored").open());
+    let other = Ledger::founded(1).chain.recorded();
+    let foreign = batch(position(&mut database, &other).unwrap(), &other);
+    let first = batch(position(&mut database, chain).unwrap(), &chain[..3]);
+    let second = batch(first.end().clone(), chain);
+    let written = [&second, &first, &first, &second, &second].map(|batch| database.commit(batch).unwrap());
+    assert_eq!(written, [false, true, false, true, false]);
+    assert_fails(database.commit(&foreign), "OtherNetwork", "another schema");
+    assert_fails(position(&mut database, &other), "OtherNetwork", "another schema");
+    mirror(&mut restored, &chain[..2]).unwrap();
+    assert!(!restored.commit(&second).unwrap());
+}
+
+fn racing_mirrors_write_each_block_once(tables: &Tables<'_>, chain: &[RecordedBlock]) {
+    let run = || {
+        let (mut database, mut written) = (tables.open(), 0);
+        loop {
+            let result = position(&mut database, chain).and_then(|start| {
+                let blocks = chain.get(..=start.next_height().get() as usize);
+                blocks.map(|blocks| database.commit(&batch(start, blocks))).transpose()
+            });
+            match result {
+                Ok(None) => return written,
+                Ok(Some(is_written)) => written += usize::from(is_written),
+                Err(error) => assert!(matches!(error, MirrorError::Unavailable(_)), "{error:?}"),
+            }
+        }
+    };
+    let written = thread::scope(|scope| [(); 4].map(|()| scope.spawn(run)).map(|mirror| mirror.join().unwrap()));
+    assert_eq!(written.iter().sum::<usize>(), chain.len());
+    assert_eq!(tables.rows("SELECT available FROM balances"), ["-200", "107", "93"]);
+}
+
+fn a_users_index_can_stop_the_mirror_until_it_is_dropped(tables: &Tables<'_>, chain: &[RecordedBlock]) {
+    let mut database = tables.open();
+    mirror(&mut database, &chain[..1]).unwrap();
+    tables.execute(
+        "CREATE UNIQUE INDEX by_name ON state ((value_json->>'name')); ALTER TABLE state ADD note text;
+        CREATE VIEW named AS SELECT key_text FROM state WHERE value_json->>'name' LIKE 'é_'",
+    );
+    let error = mirror(&mut database, chain).unwrap_err();
+    assert!(
+        error.to_string().contains("by_name") && !error.to_string().contains('\x1b'),
+        "{error:?}"
+    );
+    assert_fails(Err::<(), _>(error), "Refused", "table `state`");
+    assert_eq!(
+        tables.rows("SELECT height FROM blocks UNION SELECT height FROM quipu_mirror"),
+        ["0"]
+    );
+    tables.execute("DROP INDEX by_name");
+    mirror(&mut database, chain).unwrap();
+    assert_eq!(tables.rows("SELECT * FROM named"), ["a", "b"]);
+}
+
+fn foreign_tables_are_left_alone(new: NewTables<'_>, chain: &[RecordedBlock]) {
+    for name in ["Accounts", "payments", "quipu_mirror", "unrelated"] {
+        let tables = new(&format!("with_{}", name.to_lowercase()));
+        tables.execute(&format!(
+            "CREATE TABLE {name} (id int PRIMARY KEY); INSERT INTO {name} VALUES (7)"
+        ));
+        let file = || {
+            if let Tables::Sqlite(path) = &tables {
+                fs::read(path).ok()
+            } else {
+                None
+            }
+        };
+        let (before, result) = (file(), mirror(&mut tables.open(), chain));
+        if name == "unrelated" {
+            result.unwrap();
+        } else {
+            assert_fails(result, "ForeignTable", &name.to_lowercase());
+            assert_eq!(file(), before);
+        }
+        assert_eq!(tables.rows(&format!("SELECT * FROM {name}")), ["7"]);
+    }
+}
+
+fn changed_tables_are_reported(new: NewTables<'_>, chain: &[RecordedBlock]) {
+    let cases = [
+        ("DROP TABLE state", "Damaged", "`state` is missing"),
+        ("DROP TABLE quipu_mirror", "Damaged", "`quipu_mirror` is missing"),
+        ("DROP TABLE state; CREATE TABLE state (id int)", "ForeignTable", "state"),
+        ("DELETE FROM balances", "Damaged", "balances"),
+        ("UPDATE quipu_mirror SET height = 1", "Damaged", "quipu_mirror"),
+        ("UPDATE quipu_mirror SET context = 'x'", "Damaged", "quipu_mirror"),
+        (
+            "UPDATE quipu_mirror SET schema_version = 2; DROP TABLE state",
+            "NewerSchema",
+            "version 2",
+        ),
+    ];
+    for (index, (change, variant, detail)) in cases.into_iter().enumerate() {
+        let tables = new(&format!("changed{index}"));
+        let mut running = tables.open();
+        mirror(&mut running, &chain[..chain.len() - 1]).unwrap();
+        tables.execute(change);
+        assert_fails(mirror(&mut running, chain), variant, detail);
+        assert_fails(mirror(&mut tables.open(), chain), variant, detail);
+    }
+}
+
+#[test]
+fn a_file_that_is_not_a_database_is_left_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("notes");
+    for text in ["some notes".to_owned(), "x".repeat(8192)] {
+        fs::write(&path, &text).unwrap();
+        assert_fails(
+            Tables::Sqlite(path.clone()).open().positions(),
+            "Refused",
+            "not a database",
+        );
+        assert_eq!(fs::read_to_string(&path).unwrap(), text);
+    }
+}

@@ -1,0 +1,93 @@
+//! Parsing of the database's URL or path. Nothing here connects.
+
+use proptest::prelude::*;
+use quipu_mirror::{MirrorError, Target};
+
+/// The target as it is displayed, or the message of the usage error.
+fn parse(text: &str, schema: Option<&str>) -> Result<String, String> {
+    match Target::parse(text.as_ref(), schema) {
+        Ok(target) => Ok(target.to_string()),
+        Err(MirrorError::Usage(message)) => Err(message),
+        Err(other) => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn urls_and_paths_are_understood() {
+    for (text, shown) in [
+        (
+            "postgresql://ann@db.example/books",
+            "postgres://ann@db.example:5432/books",
+        ),
+        (
+            "postgres://ann%40firm@[::1]:6/b%20c?sslmode=require",
+            "postgres://ann@firm@[::1]:6/b c",
+        ),
+        ("postgres://[::1]", "postgres://[::1]:5432/"),
+        (
+            "postgres://ann@/books?host=/sockets&port=6",
+            "postgres://ann@%2Fsockets:6/books",
+        ),
+        (
+            "postgres://%2Fsockets:6?user=ann&dbname=books",
+            "postgres://ann@%2Fsockets:6/books",
+        ),
+        ("ledger.db", "ledger.db"),
+        ("./day=1/12:00.db", "./day=1/12:00.db"),
+    ] {
+        assert_eq!(parse(text, None).as_deref(), Ok(shown));
+    }
+}
+
+#[test]
+fn a_mistake_is_named_and_the_text_is_not_repeated() {
+    for (text, expected) in [
+        ("postgres://ann:secret@h/d", "PGPASSWORD"),
+        ("postgres://ann%3Asecret@h/d", "PGPASSWORD"),
+        ("postgres://ann:1/secret@h/d", "PGPASSWORD"),
+        ("postgres://h/d?Pass%77ord=secret", "PGPASSWORD"),
+        ("postgres://h/d password=secret", "PGPASSWORD"),
+        ("postgres://ann:secret/d", "port"),
+        ("postgres://ann:secret%40h:6/d", "one host"),
+        ("postgres://h/d?pwd=secret", "these names"),
+        ("postgres://h/d?secret", "these names"),
+        ("postgres:///d", "one host"),
+        ("postgres://g,h/d", "one host"),
+        ("postgres://h/d%00", "control characters"),
+        ("postgres://h/d?sslmode=prefer", "never falls back"),
+        ("postgres://h/d?sslmode=allow", "never falls back"),
+        ("postgres://%2Fsockets/d?sslmode=require", "no TLS"),
+        ("postgres:/ann:secret@h/d", "SQLite file"),
+        ("mysql://ann:secret@h/d", "SQLite file"),
+        ("//ann:secret@h/d", "SQLite file"),
+        ("host=h password = secret", "SQLite file"),
+        (":memory:", "SQLite file"),
+        ("", "4,096"),
+        (&"x".repeat(4097), "4,096"),
+    ] {
+        let message = parse(text, None).unwrap_err();
+        assert!(
+            message.contains(expected) && !message.contains("secret"),
+            "{text}: {message}"
+        );
+    }
+    for schema in ["", "pg_x", "a\0", &"é".repeat(32)] {
+        assert!(parse("postgres://h/d", Some(schema)).unwrap_err().contains("--schema"));
+    }
+    assert!(parse("postgres://h/d", Some(&"x".repeat(63))).is_ok());
+    assert!(parse("ledger.db", Some("quipu")).is_err());
+}
+
+proptest! {
+    #[test]
+    fn any_password_is_refused_and_not_repeated(
+        text in "(postgres://|postgres:/|pg://|)[a@]{0,3}:[ -Aé]{0,6}secret[ -Aé]{0,6}@h(:6)?/d",
+    ) {
+        prop_assert!(!parse(&text, None).unwrap_err().contains("secret"));
+    }
+
+    #[test]
+    fn no_url_is_taken_for_a_file(text in r"postgres://([\[\]:/?&=@%a0é]|host=|port=){0,16}") {
+        prop_assert!(Target::parse(text.as_ref(), None).map_or(true, |target| target.schema().is_some()));
+    }
+}
