@@ -10,12 +10,12 @@ mod sharded;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
-use crate::commands::audit::{archive, evidence, export, import, mapreduce, proof, receipt, verify};
+use crate::commands::audit::{archive, evidence, export, import, mapreduce, mirror, proof, receipt, verify};
 use crate::commands::data::{asset, block, get, history, owner, rules, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::linked::{intent, link, relay, shard};
@@ -229,6 +229,13 @@ pub(crate) enum Command {
     /// Prints the last block and the number of transactions. With --format parquet, writes a directory of tables, to
     /// which a repeated export adds what is new; the source then needs only the blocks of the last range.
     Export(export::Export),
+    /// Copy the ledger into PostgreSQL or SQLite, and keep it current.
+    ///
+    /// Verifies each block from the genesis, and writes it exactly once, when a certified header commits to its
+    /// outcomes. Copies all shards. Ends when the database has every write that was acknowledged before the start, or
+    /// with exit code 5 after --timeout (default: 30s) without progress. Exits with code 3 if a source sends false data
+    /// or has another chain. A second mirror of the same database acts as a standby.
+    Mirror(mirror::Mirror),
     /// Verify an export or an archive, and create a copy of the chain from it.
     ///
     /// Re-executes every transaction, and fills the directory only if the source is valid. The result is a backup,
@@ -301,6 +308,7 @@ impl Command {
             Self::Verify(command) => command.run(global, *output),
             Self::Audit(command) => command.run(global, *output),
             Self::Export(command) => command.run(global, *output),
+            Self::Mirror(command) => command.run(global, *output),
             Self::Import(command) => command.run(global, *output),
             Self::Archive(command) => command.run(global, *output),
             Self::Backup(command) => command.run(global, *output),
@@ -318,10 +326,14 @@ impl Command {
 pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
     let args: Vec<OsString> = std::env::args_os().collect();
     let matches = Cli::command().try_get_matches_from(&args);
-    let error = match matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
+    let mut error = match matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
         Ok((mut cli, matches)) => {
             cli.global.network = cli.global.network.filter(|path| !path.as_os_str().is_empty());
             let output = Output::new(cli.global.output);
+            if let Command::Mirror(command) = &cli.command {
+                let others = Vec::from_iter(args.iter().filter(|arg| **arg != command.target).cloned());
+                mirror::refuse_passwords(&others).map_err(|error| output.report_error(&error))?;
+            }
             sharded::resolve(&mut cli.global, &matches, output).map_err(|error| output.report_error(&error))?;
             return Ok((cli, output));
         }
@@ -332,6 +344,14 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
     } else {
         OutputFormat::Text
     });
+    if error.use_stderr() && args.iter().any(|arg| arg == "mirror") {
+        mirror::refuse_passwords(&args).map_err(|error| output.report_error(&error))?;
+        // A stray word may be a password, or the part of one after a space.
+        let is_word = |arg: &ContextValue| !arg.to_string().starts_with('-');
+        if error.kind() == ErrorKind::UnknownArgument && error.get(ContextKind::InvalidArg).is_some_and(is_word) {
+            error.insert(ContextKind::InvalidArg, ContextValue::String("...".to_owned()));
+        }
+    }
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // Ignore a closed output pipe.

@@ -43,7 +43,7 @@ fn scope(command: &[&str]) -> Option<Scope> {
         | ["tx", "show" | "submit"]
         | ["receipt", "get"]
         | ["shard", "list" | "move" | "remove"]
-        | ["relay"] => Scope::AllShards,
+        | ["relay" | "mirror"] => Scope::AllShards,
         ["get" | "scan" | "history"] | ["tx", "put" | "delete" | "apply" | "import"] | ["rules", "try"] => Scope::Keys,
         ["node" | "block" | "link", _] | ["watch" | "top" | "bench"] | ["backup", "create"] | ["archive", "status"] => {
             Scope::OneShard

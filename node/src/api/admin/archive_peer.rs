@@ -100,7 +100,19 @@ impl PeerAdminServer {
         listen: SocketAddr,
         read: impl Fn() -> PeerMetrics + Clone + Send + Sync + 'static,
     ) -> Result<Self, HttpError> {
-        let metrics = move || match render(&read()) {
+        Self::start_with(listen, move || render(&read()))
+    }
+
+    /// Like [`Self::start`], for any metrics. `render` returns them as OpenMetrics text.
+    ///
+    /// # Errors
+    /// If the address cannot be bound.
+    #[doc(hidden)] // For `quipu mirror`.
+    pub fn start_with(
+        listen: SocketAddr,
+        render: impl Fn() -> Result<String, fmt::Error> + Clone + Send + Sync + 'static,
+    ) -> Result<Self, HttpError> {
+        let metrics = move || match render() {
             Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
             Err(fmt::Error) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
         };

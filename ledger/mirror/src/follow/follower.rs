@@ -1,0 +1,291 @@
+//! Following one ledger: choosing a source for the next blocks, and deciding which failures to retry.
+//!
+//! A *round* reads the stored position, surveys the nodes, and copies from the best one until the mirror has caught up
+//! and a second has passed. If that node fails, it tries the others, and then the archives.
+
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt as _, stream};
+use quipu_archive::{Archive, ArchiveError, ArchiveReader, SegmentReader};
+use quipu_client::linked::Ledgers;
+use quipu_client::protocol::{Consistency, Unavailable};
+use quipu_client::{ReadError, SeedNode};
+use quipu_crypto::id::{Height, NetworkId};
+use tokio::time::sleep;
+
+use super::nodes::{Head, Node, Nodes};
+use super::writer::Writer;
+use super::{FollowError, Mirror};
+use crate::verifier::has_certificates;
+use crate::{MirrorError, VerifyError};
+
+/// The number of blocks that are read ahead. Each has at most 1 MiB.
+const PIPELINE_BLOCKS: usize = 32;
+/// How long the mirror takes new blocks from one node before it surveys all nodes again.
+const ROUND_TIME: Duration = Duration::from_secs(1);
+/// The interval between requests for new blocks, and for the certificate of pending ones.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+struct Follower<'m> {
+    mirror: &'m Mirror,
+    network: NetworkId,
+    writer: Writer<'m>,
+    contacts: &'m [SeedNode],
+    /// Without `follow`: a height that includes every write that was acknowledged before the start.
+    target: Option<Height>,
+}
+
+/// Copies one ledger up to its newest block, or for ever.
+pub(super) async fn run(mirror: &Mirror, ledgers: &Ledgers, network: NetworkId) -> Result<(), FollowError> {
+    let (options, is_first) = (&mirror.options, network == ledgers.first().network());
+    let (mut follower, mut nodes) = (None, Nodes::default());
+    let (mut progress_at, mut warned_at, mut is_retry) = (Instant::now(), None::<Instant>, false);
+    let result = loop {
+        let before = mirror.status(network).block;
+        let round = async {
+            let follower = match &mut follower {
+                Some(follower) => follower,
+                none => none.insert(Follower::open(mirror, ledgers, network).await?),
+            };
+            follower.round(&mut nodes, is_retry).await
+        };
+        let result = round.await;
+        let has_advanced = mirror.status(network).block != before;
+        if has_advanced || result.is_ok() {
+            (progress_at, mirror.status(network).is_missing) = (Instant::now(), false);
+        }
+        // A failure of the sources is certain only in a retry, which looks for new nodes and waits for all of them.
+        let is_certain = std::mem::replace(&mut is_retry, result.is_err()) && !has_advanced;
+        let error = match result {
+            Ok(()) if options.follow => continue,
+            Ok(()) => break Ok(()),
+            Err(error) => error,
+        };
+        let is_database = matches!(error, FollowError::Database(_));
+        mirror.status(network).on_error(is_database);
+        let is_overdue = progress_at.elapsed() >= options.timeout;
+        let is_missing = is_certain && error.is_source_unavailable() && mirror.is_removed(network);
+        let gives_up = match &error {
+            FollowError::Database(MirrorError::Unavailable(_)) => is_overdue && !options.follow,
+            FollowError::NotWhole { silent, .. } => is_certain && (*silent == 0 || is_overdue),
+            // A new shard is in the ring before it has inherited the members.
+            _ if error.is_refusal() => is_certain && (is_first || !options.follow),
+            _ if error.is_source_unavailable() => is_certain && (is_overdue || is_missing) && !options.follow,
+            _ => true,
+        };
+        if gives_up {
+            break Err(error);
+        } else if is_missing {
+            mirror.report_missing(network, &error);
+        } else if (is_certain || is_database) && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            warned_at = Some(Instant::now());
+            mirror.warn(network, format_args!("retrying: {error}"));
+        }
+        sleep(RETRY_PAUSE).await;
+    };
+    nodes.close().await;
+    result
+}
+
+impl<'m> Follower<'m> {
+    async fn open(mirror: &'m Mirror, ledgers: &Ledgers, network: NetworkId) -> Result<Self, FollowError> {
+        let ledger = ledgers
+            .get(network)
+            .await
+            .map_err(|error| FollowError::Shard(Box::new(error)))?;
+        let is_first = network == ledgers.first().network();
+        if is_first {
+            ledger.genesis.name().clone_into(&mut mirror.status(network).name);
+        }
+        let writer = Writer::open(mirror, ledger).await?;
+        if !has_certificates(writer.verified()) {
+            mirror.status(network).has_certificates = false;
+            mirror.warn(
+                network,
+                "the network has no certificates, so only the leader's signature vouches for blocks and outcomes",
+            );
+        }
+        Ok(Self {
+            mirror,
+            network,
+            writer,
+            contacts: if is_first { &mirror.options.contacts } else { &[] },
+            target: None,
+        })
+    }
+
+    async fn round(&mut self, nodes: &mut Nodes, is_retry: bool) -> Result<(), FollowError> {
+        self.writer.reload().await?;
+        if is_retry {
+            nodes.discover(self.writer.ledger()).await;
+        }
+        nodes.update(
+            self.writer.ledger(),
+            self.writer.verified().tip().membership(),
+            self.contacts,
+        )?;
+        let survey = nodes.survey(is_retry).await;
+        // The position was read before the survey, so a current node of the same chain cannot be below it.
+        let current = survey.iter().flatten().filter(|head| head.is_current);
+        if let Some(best) = current.max_by_key(|head| head.height) {
+            self.mirror.status(self.network).on_report(best.height, Instant::now());
+            if best.height < self.writer.verified().height() {
+                return Err(self.other_chain(best.node));
+            }
+        }
+        let (heads, mut result) = match survey {
+            Ok(heads) => {
+                let result = self.copy_from_any(&heads, nodes.len()).await;
+                (heads, result)
+            }
+            Err(error) => (Vec::new(), Err(error.into())),
+        };
+        for archive in &self.mirror.options.archives {
+            let lacks_source = matches!(result, Err(FollowError::NotWhole { .. } | FollowError::Nodes(_)));
+            if lacks_source && archive.network() == self.network {
+                let copied = self.copy_from_archive(archive).await;
+                self.flush_after(copied).await?;
+                if !heads.is_empty() {
+                    result = self.copy_from_any(&heads, nodes.len()).await;
+                }
+            }
+        }
+        result
+    }
+
+    /// Tries one node after another. `heads` are the answers of some of `nodes` nodes.
+    async fn copy_from_any(&mut self, heads: &[Head<'_>], nodes: usize) -> Result<(), FollowError> {
+        let (mut failure, mut silent) = (None, nodes);
+        for head in heads {
+            let copied = self.copy_from_node(head).await;
+            match self.flush_after(copied).await {
+                Ok(()) if head.is_current => return Ok(()),
+                Ok(()) => {}
+                // A node that a forced recovery has excluded may still serve the old chain.
+                Err(FollowError::Verify(_, VerifyError::OtherChain(_))) if !head.is_current => {}
+                Err(FollowError::Nodes(ReadError::Unavailable(Unavailable::NotKnownHere { .. }))) => {
+                    silent = silent.saturating_sub(1);
+                }
+                Err(error) if error.is_source_unavailable() => {
+                    head.node.avoid();
+                    self.writer.discard_pending();
+                    (self.target, failure) = (None, failure.or(Some(error)));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        if silent < nodes {
+            let height = self.writer.next();
+            return Err(FollowError::NotWhole { height, silent });
+        }
+        Err(failure.unwrap_or(ReadError::from(Unavailable::NoLeader).into()))
+    }
+
+    /// Copies what the node has reported. If the node is current, also waits until that is certified.
+    async fn copy_from_node(&mut self, head: &Head<'_>) -> Result<(), FollowError> {
+        let (node, verified, follows) = (head.node, self.writer.verified().tip().id(), self.mirror.options.follow);
+        self.writer.set_source(node.name());
+        // If there is a further block, its link shows whether the chains are the same.
+        if head.height == verified.height
+            && node.unless_stalled(node.block(head.height)).await??.block().id() != verified
+        {
+            return Err(self.other_chain(node));
+        }
+        if !head.is_current {
+            return self.fetch(node, head.height).await;
+        }
+        let target = if follows {
+            head.height
+        } else {
+            *self.target.get_or_insert(head.height)
+        };
+        self.fetch(node, target).await?;
+        let started = Instant::now();
+        loop {
+            let (verified, remaining) = (
+                self.writer.verified().height(),
+                ROUND_TIME.saturating_sub(started.elapsed()),
+            );
+            if verified >= target && (!follows || remaining.is_zero()) {
+                return Ok(());
+            } else if remaining.is_zero() {
+                return Err(FollowError::Verify(
+                    node.name().to_owned(),
+                    VerifyError::NotCertified(verified.next()),
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+            if verified < self.writer.tip() || node.await_block(verified, remaining).await {
+                let last = node.height(Consistency::Local).await?;
+                self.mirror.status(self.network).on_report(last, Instant::now());
+                self.fetch(node, last).await?;
+            }
+        }
+    }
+
+    /// Fetches the blocks up to `last` and the newest certificate, and commits what is final.
+    async fn fetch(&mut self, node: &Node, last: Height) -> Result<(), FollowError> {
+        while self.writer.next() <= last {
+            let heights = stream::iter(self.writer.next().get()..=last.get()).map(Height);
+            let requests = heights.map(|height| async move { (height, node.block(height).await) });
+            let mut blocks = requests.buffered(PIPELINE_BLOCKS);
+            while let Some((height, recorded)) = node.unless_stalled(blocks.next()).await?
+                && height == self.writer.next()
+            {
+                self.writer.push(recorded?).await?;
+            }
+        }
+        // No block carries the last certificate of an idle chain.
+        if self.writer.verified().height() < self.writer.tip() {
+            self.writer.certify(node.certificate(self.writer.tip()).await?).await?;
+        }
+        Ok(self.writer.flush().await?)
+    }
+
+    /// Copies up to the archive's end or its first gap. The last blocks may stay pending until a node continues them.
+    async fn copy_from_archive(&mut self, archive: &Archive) -> Result<(), FollowError> {
+        self.writer.set_source(&format!("the archive {archive}"));
+        let (archive, from) = (archive.clone(), self.writer.next());
+        let (sender, mut blocks) = tokio::sync::mpsc::channel(PIPELINE_BLOCKS);
+        let reading = tokio::task::spawn_blocking(move || {
+            let mut reader = ArchiveReader::new(&archive, from)?;
+            while reader.listing().last() >= Some(from) && !sender.is_closed() {
+                let recorded = match reader.next_block() {
+                    Err(ArchiveError::Damaged(finding)) if reader.listing().gaps.contains(&finding) => None,
+                    read => read?,
+                };
+                let Some(recorded) = recorded else { break };
+                let certificate = reader.current().and_then(SegmentReader::certificate).cloned();
+                let _closed = sender.blocking_send((recorded, certificate));
+            }
+            Ok::<_, ArchiveError>(())
+        });
+        while let Some((recorded, certificate)) = blocks.recv().await
+            && recorded.height() <= self.writer.next()
+        {
+            if recorded.height() == self.writer.next() {
+                self.writer.push(recorded).await?;
+                self.writer.certify(certificate).await?;
+            }
+        }
+        drop(blocks);
+        Ok(reading.await.expect("the archive's reader does not panic")?)
+    }
+
+    /// Commits the blocks that were verified before a source ended or failed.
+    async fn flush_after(&mut self, copied: Result<(), FollowError>) -> Result<(), FollowError> {
+        if !matches!(copied, Err(FollowError::Database(_))) {
+            self.writer.flush().await?;
+        }
+        copied
+    }
+
+    fn other_chain(&self, node: &Node) -> FollowError {
+        FollowError::Verify(
+            node.name().to_owned(),
+            VerifyError::OtherChain(self.writer.verified().height()),
+        )
+    }
+}

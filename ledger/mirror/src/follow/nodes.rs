@@ -1,0 +1,252 @@
+//! The nodes of one ledger, and the choice among them.
+//!
+//! Each node has its own client, because a client's failover would hide which node has pruned a block, is behind, or
+//! has sent false data.
+
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt as _;
+use futures_util::future::{join_all, select_ok};
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use quipu_client::linked::Ledger;
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, SyncRequest, SyncResponse};
+use quipu_client::{Client, ClientError, ClientSettings, Endpoint, ReadError, SeedNode};
+use quipu_crypto::id::Height;
+use quipu_ledger::block::Block;
+use quipu_ledger::certificate::Certificate;
+use quipu_ledger::limits::MAX_NODES;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::recorded::RecordedBlock;
+use quipu_ledger::system::system_namespace;
+use tokio::time::timeout;
+
+use super::FollowError;
+use crate::verifier::invalid;
+
+/// The time limit of a small request, and the first one for the next block.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The next block may take twice as long as the last wait, up to this, because the link may only be slow.
+const MAX_BLOCK_TIMEOUT: Duration = Duration::from_secs(64);
+/// How long a quick survey waits for another node, once one is known to be current.
+const SURVEY_GRACE: Duration = Duration::from_millis(100);
+/// How long other nodes are preferred to one that has failed.
+const AVOID_TIME: Duration = Duration::from_secs(30);
+
+pub(super) struct Node {
+    endpoint: Endpoint,
+    client: Client,
+    failed_at: Mutex<Option<Instant>>,
+    block_timeout: Mutex<Duration>,
+}
+
+/// A node's report of its last executed block.
+pub(super) struct Head<'n> {
+    pub(super) node: &'n Node,
+    pub(super) height: Height,
+    /// Whether the read was linearizable, so that the node has every acknowledged write.
+    pub(super) is_current: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Nodes {
+    nodes: Vec<Node>,
+    /// The current nodes according to one of them. They only add to the verified ones, which may be long gone.
+    reported: Vec<Endpoint>,
+}
+
+impl Nodes {
+    pub(super) const fn len(&self) -> usize {
+        self.nodes.len()
+    }
+
+    /// Asks for the current membership. The ledger's own client also knows seed nodes, and follows key rotations.
+    pub(super) async fn discover(&mut self, ledger: &Ledger) {
+        let ask = async |client: &Client| {
+            let ResponseBody::Block { block, .. } = client.call(RequestBody::Membership, REQUEST_TIMEOUT).await.ok()?
+            else {
+                return None;
+            };
+            let block = Block::decode(&block?).ok()?;
+            Some(
+                block
+                    .membership()?
+                    .nodes
+                    .iter()
+                    .take(MAX_NODES)
+                    .map(Endpoint::from)
+                    .collect(),
+            )
+        };
+        let clients = self.nodes.iter().map(|node| &node.client).chain([&ledger.client]);
+        if let Ok((reported, _)) =
+            select_ok(clients.map(|client| Box::pin(async { ask(client).await.ok_or(()) }))).await
+        {
+            self.reported = reported;
+        }
+    }
+
+    /// Replaces the list of nodes, and keeps the connections to those that stay.
+    pub(super) fn update(
+        &mut self,
+        ledger: &Ledger,
+        verified: &Membership,
+        contacts: &[SeedNode],
+    ) -> Result<(), ReadError> {
+        let mut endpoints = Vec::from_iter(verified.nodes.iter().map(Endpoint::from));
+        endpoints.extend_from_slice(&self.reported);
+        for contact in contacts.iter().rev().map(SeedNode::endpoint) {
+            let listed = endpoints.iter().find(|node| node.key == contact.key).cloned();
+            endpoints.insert(0, listed.unwrap_or(contact));
+        }
+        let mut earlier = std::mem::take(&mut self.nodes);
+        for endpoint in endpoints {
+            if let Some(index) = earlier.iter().position(|node| node.endpoint == endpoint) {
+                self.nodes.push(earlier.swap_remove(index));
+            } else if self.nodes.iter().all(|node| node.endpoint != endpoint) {
+                self.nodes.push(Node {
+                    client: Client::with_contacts(
+                        vec![endpoint.clone()],
+                        contacts,
+                        &ledger.key,
+                        ClientSettings::default(),
+                    )?,
+                    endpoint,
+                    failed_at: Mutex::new(None),
+                    block_timeout: Mutex::new(REQUEST_TIMEOUT),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks all nodes for their last block, so that no single one can hold the mirror back. Returns the best node
+    /// first. Fails if none answers.
+    pub(super) async fn survey(&self, waits_for_all: bool) -> Result<Vec<Head<'_>>, ReadError> {
+        let mut asked = FuturesUnordered::from_iter(self.nodes.iter().map(Node::head));
+        let (mut heads, mut tried, mut failure, mut limit) = (Vec::new(), Vec::new(), None, Duration::MAX);
+        while let Ok(Some(answer)) = timeout(limit, asked.next()).await {
+            match answer {
+                Ok(head) => {
+                    if head.is_current && !waits_for_all {
+                        limit = SURVEY_GRACE;
+                    }
+                    heads.push(head);
+                }
+                Err(ReadError::Client(ClientError::Unreachable { tried: more })) => tried.extend(more),
+                Err(error @ ReadError::Client(ClientError::Refused { .. })) => failure = Some(error),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        if heads.is_empty() {
+            return Err(failure.unwrap_or(ClientError::Unreachable { tried }.into()));
+        }
+        heads.sort_by_cached_key(|head| {
+            let failed_at = head.node.failed_at.lock().filter(|at| at.elapsed() < AVOID_TIME);
+            let index = self.nodes.iter().position(|node| node.endpoint == head.node.endpoint);
+            (!head.is_current, failed_at, std::cmp::Reverse(head.height), index)
+        });
+        Ok(heads)
+    }
+
+    pub(super) async fn close(&self) {
+        join_all(self.nodes.iter().map(|node| node.client.close())).await;
+    }
+}
+
+impl Node {
+    pub(super) fn name(&self) -> &str {
+        &self.endpoint.name
+    }
+
+    pub(super) fn avoid(&self) {
+        *self.failed_at.lock() = Some(Instant::now());
+    }
+
+    async fn head(&self) -> Result<Head<'_>, ReadError> {
+        let (current, local) = tokio::join!(self.height(Consistency::Linearizable), self.height(Consistency::Local));
+        Ok(Head {
+            node: self,
+            is_current: current.is_ok(),
+            height: current.or(local)?,
+        })
+    }
+
+    /// The height of the last executed block.
+    pub(super) async fn height(&self, consistency: Consistency) -> Result<Height, ReadError> {
+        // Any key will do. This namespace is never sharded.
+        let (namespace, key, at) = (system_namespace(), b"-".to_vec(), None);
+        let read = RequestBody::Get {
+            namespace,
+            key,
+            at,
+            consistency,
+        };
+        match self.client.call(read, REQUEST_TIMEOUT).await? {
+            ResponseBody::Value { height, .. } => Ok(height),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    /// Waits until the node has executed a block above `after`, for at most `limit`. Returns whether it answered.
+    pub(super) async fn await_block(&self, after: Height, limit: Duration) -> bool {
+        self.call(RequestBody::Await { after }, limit).await.is_ok()
+    }
+
+    /// Fetches a block that the node has reported. Await it with [`Self::unless_stalled`].
+    pub(super) async fn block(&self, height: Height) -> Result<RecordedBlock, FollowError> {
+        let wrong = |reason: String| FollowError::Verify(self.name().to_owned(), invalid(height, reason));
+        match self
+            .call(RequestBody::Block { height: Some(height) }, Duration::MAX)
+            .await?
+        {
+            ResponseBody::Block {
+                block,
+                outcomes,
+                height: executed,
+            } => {
+                let bytes = block.ok_or(ReadError::NotExecuted {
+                    wanted: height,
+                    executed,
+                })?;
+                let block = Block::decode(&bytes).map_err(|error| wrong(error.to_string()))?;
+                RecordedBlock::new(block, outcomes).map_err(|error| wrong(error.to_string()))
+            }
+            other => Err(unexpected(other).into()),
+        }
+    }
+
+    /// Limits the wait for the next block. Pipelined requests have no limit, because they also wait for the database.
+    pub(super) async fn unless_stalled<T>(&self, next: impl Future<Output = T>) -> Result<T, ReadError> {
+        let (limit, started) = (*self.block_timeout.lock(), Instant::now());
+        let result = timeout(limit, next).await;
+        *self.block_timeout.lock() = started
+            .elapsed()
+            .saturating_mul(2)
+            .clamp(REQUEST_TIMEOUT, MAX_BLOCK_TIMEOUT);
+        let tried = || vec![format!("{}: no block within {limit:.0?}", self.name())];
+        result.map_err(|_| ClientError::Unreachable { tried: tried() }.into())
+    }
+
+    /// The certificate of the block `first` or of a later one, if the node has one.
+    pub(super) async fn certificate(&self, first: Height) -> Result<Option<Certificate>, ReadError> {
+        match self
+            .call(RequestBody::Supply(SyncRequest::Headers { first }), REQUEST_TIMEOUT)
+            .await?
+        {
+            ResponseBody::Supply(SyncResponse::Headers(batch)) => Ok(batch.map(|batch| batch.certificate)),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    async fn call(&self, request: RequestBody, limit: Duration) -> Result<ResponseBody, ReadError> {
+        Ok(self.client.call_node(self.endpoint.slot, request, limit).await?)
+    }
+}
+
+fn unexpected(response: ResponseBody) -> ReadError {
+    match response {
+        ResponseBody::Unavailable(cause) => cause.into(),
+        _ => ReadError::Mismatch,
+    }
+}
