@@ -256,3 +256,21 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, namespace: default, severity: critical}
             exp_annotations: {summary: buckets of default stay frozen at a}
+  # Mirror a is stuck, b catches up after a short outage, and c has exited.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_mirror_lag_seconds{instance="a", ledger="trade"}', values: "0+60x10"}
+      - {series: 'quipu_mirror_lag_seconds{instance="b", ledger="trade"}', values: "0x5 60 120 180 0"}
+      - {series: 'up{instance="a", job="quipu-mirror"}', values: "1x10"}
+      - {series: 'up{instance="c", job="quipu-mirror"}', values: "1 0x9"}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuipuMirrorLags
+        exp_alerts:
+          - exp_labels: {instance: a, ledger: trade, severity: warning}
+            exp_annotations: {summary: the mirror a lags behind trade}
+      - eval_time: 8m
+        alertname: QuipuMirrorDown
+        exp_alerts:
+          - exp_labels: {instance: c, job: quipu-mirror, severity: warning}
+            exp_annotations: {summary: the mirror c is unreachable}

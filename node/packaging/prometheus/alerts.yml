@@ -134,3 +134,13 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has little room for further segments"}
+      - alert: QuipuMirrorDown
+        expr: up{job="quipu-mirror"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "the mirror {{ $labels.instance }} is unreachable"}
+      - alert: QuipuMirrorLags
+        expr: quipu_mirror_lag_seconds > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "the mirror {{ $labels.instance }} lags behind {{ $labels.ledger }}"}

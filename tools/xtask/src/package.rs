@@ -20,7 +20,11 @@ const TEST_INSTALL: &str = include_str!("package/test_install.sh");
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const COMPOSE: &str = "node/packaging/docker/compose.yaml";
 /// The systemd units in `node/packaging`.
-const UNITS: [&str; 2] = ["quipu-node.service", "quipu-archive-peer.service"];
+const UNITS: [&str; 3] = [
+    "quipu-node.service",
+    "quipu-archive-peer.service",
+    "quipu-mirror.service",
+];
 
 /// `cargo xtask package`.
 pub(crate) fn run(root: &Path, built: Option<&Path>, test: bool) -> anyhow::Result<()> {
@@ -92,7 +96,7 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         ));
     }
     for name in UNITS {
-        check_unit(root, name, &programs.join("quipu-node"))?;
+        check_unit(root, name, programs)?;
     }
     let folder = tempfile::Builder::new().prefix("quipu-package-").tempdir()?;
     let chroot = folder.path();
@@ -130,13 +134,13 @@ fn loopback_address() -> String {
 }
 
 /// Checks the unit file with systemd. The program's path is replaced, because systemd requires it to exist.
-fn check_unit(root: &Path, name: &str, program: &Path) -> anyhow::Result<()> {
+fn check_unit(root: &Path, name: &str, programs: &Path) -> anyhow::Result<()> {
     let folder = tempfile::tempdir()?;
     let unit = folder.path().join(name);
     let text = std::fs::read_to_string(root.join("node/packaging").join(name))?;
     std::fs::write(
         &unit,
-        text.replace("/usr/bin/quipu-node", &program.display().to_string()),
+        text.replace("/usr/bin/quipu", &programs.join("quipu").display().to_string()),
     )?;
     let mut verify = Command::new("systemd-analyze");
     let output = verify

@@ -224,6 +224,8 @@ fn spoken_of(text: &str) -> BTreeSet<String> {
 fn whatever_metric_is_looked_at_exists() {
     let names = CATALOGUE.iter().map(|metric| metric.name);
     let names = names.chain(PEER_CATALOGUE.iter().map(|metric| metric.name));
+    // The mirror is not part of this crate. Its own tests read this metric.
+    let names = names.chain(["quipu_mirror_lag_seconds"]);
     let known: BTreeSet<String> = names.map(str::to_owned).collect();
     for file in [
         "node/packaging/prometheus/alerts.yml",

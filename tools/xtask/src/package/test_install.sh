@@ -64,11 +64,24 @@ QUIPU_PEER_OPTIONS="--address $host:7600 --listen $host:7600 --max-size 1GB" \
     $as_quipu sh -c "cd $home && exec $(sed -n 's/^ExecStart=//p' $unit)" 2>peer.log &
 nodes="$! $nodes"
 wait_for quipu --network genesis.toml archive create one --to "ring://$host:7600" --key client.key
+
+home=/var/lib/quipu-mirror
+install -o quipu-mirror -m 0600 genesis.toml "$home/"
+install -o quipu-mirror -m 0600 client.key "$home/member.key"
+setting() { sed -n "s/^$1=//p" /usr/lib/systemd/system/quipu-mirror.service; }
+env "$(setting Environment)" \
+    setpriv --reuid="$(setting User)" --regid="$(setting Group)" --init-groups --no-new-privs --bounding-set=-all \
+    sh -c "umask $(setting UMask) && cd $(setting WorkingDirectory) && exec $(setting ExecStart)" >mirror.log 2>&1 &
+nodes="$! $nodes"
+wait_for grep -q 'at block' mirror.log
+quipu --network genesis.toml tx put greeting written-while-following --key client.key
+# The chroot has no sqlite3. The mirror's group must be able to read the database.
+wait_for setpriv --reuid=65534 --regid=quipu-mirror --clear-groups grep -q written-while-following "$home/ledger.db-wal"
 for process in $nodes; do
     kill "$process"
     wait "$process"
 done
-say "a node of the package took a transaction, an archive peer stored it, and both ended when they were told to"
+say "a node of the package took a transaction, an archive peer and a mirror stored it, and all ended when told to"
 
 # Run the compose file's commands without Docker, in a folder instead of a volume.
 mkdir trial
@@ -97,5 +110,6 @@ say "a network as in the compose file imported real data, and a copy verifies"
 dpkg --remove quipu
 test -s /var/lib/quipu/node.key
 dpkg --purge quipu
+test -s /var/lib/quipu-mirror/ledger.db
 test -s /var/lib/quipu/node.key
 say "the package is gone, and the node's key and chain are not"
