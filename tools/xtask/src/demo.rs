@@ -1,5 +1,5 @@
-//! `cargo xtask demo`: starts three nodes, imports a real data set, makes payments, sets rules, kills the leader during
-//! an import, verifies the three copies, and detects a flipped byte.
+//! `cargo xtask demo`: starts three nodes, imports a real data set, queries it with SQL, makes payments, sets rules,
+//! kills the leader during an import, verifies the three copies, and detects a flipped byte.
 //!
 //! Each step prints its command and its output. The demo fails as soon as a step's result is not the expected one.
 
@@ -8,6 +8,7 @@ mod keep;
 pub(crate) mod payments;
 mod rules;
 pub(crate) mod runner;
+mod sql;
 
 use std::path::Path;
 use std::process::Command;
@@ -78,6 +79,7 @@ fn run_steps(runner: &Runner) -> anyhow::Result<()> {
     start(runner)?;
     import(runner)?;
     read(runner)?;
+    sql::run(runner)?;
     payments::run(runner)?;
     rules::run(runner)?;
     let killed = kill_the_leader(runner)?;

@@ -201,7 +201,7 @@ impl Runner {
         Ok(needles)
     }
 
-    fn records(&self, file: &str) -> anyhow::Result<Vec<Value>> {
+    pub(super) fn records(&self, file: &str) -> anyhow::Result<Vec<Value>> {
         let lines = std::io::BufReader::new(File::open(self.root.join(file))?).lines();
         lines.map(|line| Ok(serde_json::from_str(&line?)?)).collect()
     }
