@@ -9,6 +9,7 @@ mod etcd;
 mod host;
 mod http;
 mod interleaved;
+mod mirror;
 mod network;
 mod nodes;
 mod payments;
@@ -58,6 +59,8 @@ enum Benchmark {
     Statements(Programs),
     /// The size of an archive, and the rates and memory of `archive create`, a Parquet export, `verify` and `audit`.
     Archive(archive::ArchiveOptions),
+    /// The rate, the lag and the memory of `quipu mirror`, on SQLite and PostgreSQL in alternating runs.
+    Mirror(mirror::MirrorOptions),
     /// A lower bound for the latency of a put on three nodes, without a consensus engine.
     Floor,
     /// The CPU time and the bytes written for a put as one store grows, without a network.
@@ -129,6 +132,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::Rules(options)) => rules::run(root, options),
         Some(Benchmark::Statements(programs)) => statements::run(root, programs),
         Some(Benchmark::Archive(options)) => archive::run(root, options),
+        Some(Benchmark::Mirror(options)) => mirror::run(root, options),
         Some(Benchmark::Floor) => run_cargo(root, "run --release --example floor"),
         Some(Benchmark::Throughput {
             puts,

@@ -42,10 +42,10 @@ pub(crate) struct ArchiveOptions {
 }
 
 /// What one run of a command took.
-struct Usage {
-    seconds: f64,
-    cpu_seconds: f64,
-    peak_mib: u64,
+pub(super) struct Usage {
+    pub(super) seconds: f64,
+    pub(super) cpu_seconds: f64,
+    pub(super) peak_mib: u64,
 }
 
 pub(super) fn run(root: &Path, options: &ArchiveOptions) -> anyhow::Result<()> {
@@ -113,7 +113,7 @@ fn measure_commands(network: &Network, folder: &Path, options: &ArchiveOptions) 
 }
 
 /// Runs a command to its end, which must be a success.
-fn measure(command: &mut Command) -> anyhow::Result<Usage> {
+pub(super) fn measure(command: &mut Command) -> anyhow::Result<Usage> {
     let started = Instant::now();
     let mut child = command.stdout(Stdio::null()).spawn()?;
     let process = Process::new(i32::try_from(child.id())?)?;

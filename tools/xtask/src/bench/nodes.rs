@@ -99,6 +99,12 @@ impl Nodes {
         self.processes.iter().map(read).collect()
     }
 
+    /// The last block that any of the nodes has executed.
+    pub(super) fn greatest_height(&self) -> anyhow::Result<u64> {
+        let mut heights = self.addresses.iter().map(|address| http::executed_height(address));
+        heights.try_fold(0, |greatest, height| Ok(height?.max(greatest)))
+    }
+
     fn have_one_height(&self) -> bool {
         let mut heights = Vec::from_iter(self.addresses.iter().map(|address| http::executed_height(address).ok()));
         heights.dedup();
