@@ -5,6 +5,7 @@
 //!   `PATH`. `> ` continues a command. The folder and variables last until the end of the page.
 //! - A command must succeed, unless its line ends with `# exits with N`. `<name>` is replaced by what an output bound.
 //! - All other lines are output, including standard error. A command with no lines after it may print anything.
+//! - A page that uses `$DATABASE_URL` gets a PostgreSQL server of its own at that URL, and `psql` on the `PATH`.
 
 #[cfg(test)]
 mod links;
@@ -16,6 +17,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
+use quipu_testkit::PostgresServer;
 
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
@@ -25,7 +27,12 @@ use pattern::Bindings;
 use shell::Shell;
 
 /// Optional tools: how a command uses one, a shell line that succeeds if it works, and what to say if it does not.
-const TOOLS: [(&str, &str, &str); 4] = [
+const TOOLS: [(&str, &str, &str); 5] = [
+    (
+        "sqlite3 ",
+        "sqlite3 :memory: \"SELECT '{}' ->> 'a'\"",
+        "no sqlite3 of version 3.38 or later",
+    ),
     ("curl ", "curl --version", "curl is not installed"),
     (
         "python3 ",
@@ -84,8 +91,15 @@ pub(crate) fn check(root: &Path, page: &str, programs: &Path) -> anyhow::Result<
     if let Some(reason) = missing_tool(root, &steps) {
         return Ok(Outcome::Skipped(reason));
     }
+    let mut database = None;
+    if steps.iter().any(|step| step.command.contains("$DATABASE_URL")) {
+        let Some(postgres) = setup::downloads::postgresql(&setup::target_directory(root)?) else {
+            return Ok(Outcome::Skipped("PostgreSQL is not installed"));
+        };
+        database = Some(PostgresServer::start_with(&postgres, "")?);
+    }
     CleanupGuard::scope("manual", &programs.join("quipu"), |folder| {
-        run_commands(page, &steps, root, programs, folder)
+        run_commands(page, &steps, &Shell::new(root, programs, folder, database.as_ref())?)
     })?;
     println!("{page}: {} commands print the expected output", steps.len());
     Ok(Outcome::Passed)
@@ -108,8 +122,7 @@ fn missing_tool(root: &Path, steps: &[PageCommand]) -> Option<&'static str> {
     missing.map(|(_, _, reason)| *reason)
 }
 
-fn run_commands(page: &str, steps: &[PageCommand], root: &Path, programs: &Path, folder: &Path) -> anyhow::Result<()> {
-    let shell = Shell::new(root, programs, folder)?;
+fn run_commands(page: &str, steps: &[PageCommand], shell: &Shell) -> anyhow::Result<()> {
     let mut bound = Bindings::new();
     for step in steps {
         let command = pattern::substitute(&step.command, &bound);

@@ -9,6 +9,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use quipu_testkit::PostgresServer;
 
 use crate::setup;
 
@@ -23,7 +24,12 @@ pub(super) struct Shell {
 
 impl Shell {
     /// Starts a shell in `folder`, with the programs on its `PATH` and a link to the checkout's `tools`.
-    pub(super) fn new(root: &Path, programs: &Path, folder: &Path) -> anyhow::Result<Self> {
+    pub(super) fn new(
+        root: &Path,
+        programs: &Path,
+        folder: &Path,
+        database: Option<&PostgresServer>,
+    ) -> anyhow::Result<Self> {
         std::os::unix::fs::symlink(root.join("tools"), folder.join("tools"))?;
         let scratch = tempfile::tempdir()?;
         write_browser(root, scratch.path())?;
@@ -43,8 +49,17 @@ impl Shell {
             )
             .env("LC_ALL", "C.UTF-8")
             .env("NO_COLOR", "1");
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUIPU_")) {
-            bash.env_remove(name);
+        for (name, _) in std::env::vars_os() {
+            if ["QUIPU_", "PG"]
+                .iter()
+                .any(|prefix| name.to_string_lossy().starts_with(prefix))
+            {
+                bash.env_remove(name);
+            }
+        }
+        if let Some(server) = database {
+            std::os::unix::fs::symlink(server.client("psql").get_program(), scratch.path().join("psql"))?;
+            bash.envs(server.environment()).env("DATABASE_URL", server.url());
         }
         bash.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut shell = bash.spawn().context("cannot start `bash`")?;
