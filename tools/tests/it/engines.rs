@@ -29,7 +29,7 @@ fn edit_config(network: &Network, node: &str, change: impl Fn(String) -> String)
     fs::write(&path, change(fs::read_to_string(&path).unwrap())).unwrap();
 }
 
-fn get(url: &str) -> String {
+pub(crate) fn get(url: &str) -> String {
     let (address, path) = url.trim_start_matches("http://").split_once('/').unwrap();
     let (mut stream, mut response) = (TcpStream::connect(address).unwrap(), String::new());
     write!(stream, "GET /{path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();

@@ -54,6 +54,7 @@ mod linked;
 mod linked_verifier;
 mod lying_gateway;
 mod membership;
+mod mirror;
 mod network;
 mod operator;
 mod packages;

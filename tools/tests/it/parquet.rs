@@ -1,7 +1,7 @@
 //! `quipu export --format parquet` and the SQL for DuckDB. The test in this file compares them with a real node.
 
-mod chains;
-mod duckdb;
+pub(crate) mod chains;
+pub(crate) mod duckdb;
 mod resume;
 pub(crate) mod shards;
 
@@ -26,7 +26,7 @@ fn entries(network: &Network, line: &str) -> Vec<Value> {
 }
 
 #[track_caller]
-fn apply(network: &Network, code: i32, key: &str, operations: &Value) -> Value {
+pub(crate) fn apply(network: &Network, code: i32, key: &str, operations: &Value) -> Value {
     fs::write(network.path("operations.json"), operations.to_string()).unwrap();
     run(network, code, &format!("tx apply operations.json --key {key}.key"))
 }
@@ -72,7 +72,7 @@ fn duckdb_gives_the_answers_of_a_real_node_from_every_kind_of_source() {
 }
 
 /// Returns the height of the first transaction. Its sender then moves to another organisation.
-fn write_keys(network: &Network) -> String {
+pub(crate) fn write_keys(network: &Network) -> String {
     let put = |key: Value, value: Value| json!({"op": "put", "key": key, "value": value});
     let put_text = |key: &str, value: &str| put(json!(key), json!(value));
     let delete = |key: &str| json!({"op": "delete", "key": key});
@@ -115,7 +115,7 @@ fn write_keys(network: &Network) -> String {
     text(&first["height"])
 }
 
-fn move_money(network: &Network) {
+pub(crate) fn move_money(network: &Network) {
     for line in [
         "key generate bob.key",
         "member add bob bob.key",

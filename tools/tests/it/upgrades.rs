@@ -223,7 +223,7 @@ fn a_chain_that_once_listed_the_system_namespace_is_not_upgradable() {
 }
 
 /// The block after `blocks`, with an approved upgrade to a level that does not exist yet.
-fn later_upgrade(network: &run::network::Network, blocks: &[Block]) -> Block {
+pub(crate) fn later_upgrade(network: &run::network::Network, blocks: &[Block]) -> Block {
     let key = |file: &str| key_file::read(&network.path(file), None).unwrap();
     let genesis = ChainTip::genesis(&blocks[0]).unwrap();
     let tip = blocks[1..]

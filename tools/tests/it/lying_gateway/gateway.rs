@@ -55,11 +55,15 @@ pub(super) enum Proof {
     OnlyReceipts,
 }
 
+type Edit = Box<dyn Fn(&mut ResponseBody) + Send>;
+
 /// The lies of a test's gateways, and what they have seen since the lies were set.
 #[derive(Default)]
-pub(super) struct Script {
+pub(crate) struct Script {
     pub(super) answer: Answer,
     pub(super) proof: Proof,
+    /// Changes the response to each read.
+    pub(crate) edit: Option<Edit>,
     /// A concurrent write, which the node executes just before the next submission.
     pub(super) overtaking: Option<SignedTransaction>,
     /// Without repetitions.
@@ -77,7 +81,7 @@ struct Gateway {
 }
 
 /// Starts the stopped node in `dir` at a new address, and a gateway at its old one. It needs a tokio runtime.
-pub(super) fn start(dir: &Path, script: &Arc<Mutex<Script>>) -> (Process, Network) {
+pub(crate) fn start(dir: &Path, script: &Arc<Mutex<Script>>) -> (Process, Network) {
     let genesis = ceremony::read_complete(&dir.join("genesis.toml")).unwrap();
     let key = key_file::read(&dir.join("node.key"), None).unwrap();
     let (listed, address) = (genesis.membership().node_by_key(&key.public()).unwrap(), free_address());
@@ -205,6 +209,9 @@ impl RequestHandler for Gateway {
                     }
                 }
                 _ => {}
+            }
+            if let Some(edit) = &self.script.lock().unwrap().edit {
+                edit(&mut response);
             }
             response
         })

@@ -29,7 +29,7 @@ pub(super) fn write_tables(dir: &Path, blocks: &[RecordedBlock]) -> Result<Table
     writer.finish()
 }
 
-fn bytes_json(bytes: &[u8]) -> Value {
+pub(crate) fn bytes_json(bytes: &[u8]) -> Value {
     str::from_utf8(bytes).map_or_else(|_| json!({"hex": hex::encode(bytes)}), |text| json!(text))
 }
 

@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 
 const TOOLS: &str = env!("CARGO_MANIFEST_DIR");
 
-pub(super) struct DuckDb {
+pub(crate) struct DuckDb {
     process: Child,
     answers: BufReader<ChildStdout>,
 }
 
 impl DuckDb {
     /// Opens the tables, or reports the test as skipped if DuckDB is not installed.
-    pub(super) fn open(tables: &Path) -> Option<Self> {
+    pub(crate) fn open(tables: &Path) -> Option<Self> {
         let probe = "import importlib.util, sys; sys.exit(importlib.util.find_spec('duckdb') is None)";
         let found = Command::new("python3").args(["-c", probe]).status();
         if !found.is_ok_and(|status| status.success()) {
@@ -47,7 +47,7 @@ impl DuckDb {
     }
 
     #[track_caller]
-    fn run(&mut self, sql: &str, parameters: &Value) -> Vec<Value> {
+    pub(crate) fn run(&mut self, sql: &str, parameters: &Value) -> Vec<Value> {
         writeln!(self.process.stdin.as_ref().unwrap(), "{}", json!([sql, parameters])).unwrap();
         let mut line = String::new();
         self.answers.read_line(&mut line).unwrap();
@@ -65,7 +65,7 @@ impl Drop for DuckDb {
 
 /// The values at `paths`, such as `version/height`, of each row.
 #[track_caller]
-pub(super) fn select(rows: &[Value], paths: &str) -> Value {
+pub(crate) fn select(rows: &[Value], paths: &str) -> Value {
     let cell = |row: &Value, path| match row.pointer(&format!("/{path}")) {
         Some(cell) => cell.clone(),
         None => panic!("no {path} in {row}"),

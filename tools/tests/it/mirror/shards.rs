@@ -1,0 +1,81 @@
+//! One database mirrors all shards of a network, also while shards come and go.
+
+use std::fs;
+
+use super::compare;
+use super::database::Database;
+use crate::run::network::Network;
+
+const KEYS: u64 = 60;
+
+fn import_keys(network: &Network, value: &str) {
+    let rows = String::from_iter((0..KEYS).map(|key| format!("key{key},{value}\n")));
+    fs::write(network.path("rows.csv"), format!("id,value\n{rows}")).unwrap();
+    network.ok("tx import rows.csv --key id");
+}
+
+fn two_shards() -> (Network, Vec<Database>) {
+    let network = Network::none();
+    network.ok("network up --shards 2 --nodes 1 --detach");
+    import_keys(&network, "first");
+    let databases = Database::both(&network, "quipu");
+    (network, databases)
+}
+
+fn ledgers_with_keys(database: &Database) -> String {
+    database.sql("SELECT DISTINCT ledger FROM state WHERE namespace = 'default' ORDER BY 1")
+}
+
+#[test]
+fn the_keys_of_all_shards_arrive_without_their_buckets() {
+    let (network, databases) = two_shards();
+    for database in &databases {
+        database.catch_up(&network, "");
+        assert_eq!(ledgers_with_keys(database), "shard1\nshard2");
+    }
+    compare::state(&network, &databases);
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier"]
+    fn each_key_is_in_the_state_once_after_a_shard_is_added_or_removed() {
+        let (network, followed) = two_shards();
+        let siblings = |name| Vec::from_iter(followed.iter().map(|database| database.sibling(name)));
+        let (resumed, fresh) = (siblings("resumed"), siblings("fresh"));
+        let mirrors = Vec::from_iter(followed.iter().map(|database| database.follow(&network, "")));
+        let check = |ledgers: &str, versions: u64| {
+            for (followed, resumed) in followed.iter().zip(&resumed) {
+                resumed.catch_up(&network, "");
+                followed.wait_for_count("writes", resumed.count("writes"));
+                assert_eq!(ledgers_with_keys(followed), ledgers);
+                assert_eq!(followed.count("history WHERE namespace = 'default'"), versions * KEYS);
+            }
+            compare::state(&network, &[followed.as_slice(), &resumed].concat());
+        };
+        check("shard1\nshard2", 1);
+        network.ok("shard add --timeout 120s");
+        check("shard1\nshard2\nshard3", 1);
+        import_keys(&network, "second");
+        network.ok("shard remove shard2 --timeout 120s");
+        check("shard1\nshard3", 2);
+        mirrors.iter().for_each(quipu_testkit::Process::stop);
+
+        // A new mirror also gets the history of the former shard.
+        for database in &fresh {
+            database.catch_up(&network, "");
+        }
+        compare::state(&network, &fresh);
+        compare::tables(&network, ".", &[followed.as_slice(), &fresh].concat());
+
+        // A former shard that has been switched off holds nothing up.
+        network.ok("network down --dir shard2");
+        import_keys(&network, "third");
+        for database in &resumed {
+            database.run(&network, "").expect(0);
+        }
+        compare::state(&network, &resumed);
+    }
+}
