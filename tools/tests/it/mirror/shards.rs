@@ -44,7 +44,7 @@ mod full_tier {
     fn each_key_is_in_the_state_once_after_a_shard_is_added_or_removed() {
         let (network, followed) = two_shards();
         let siblings = |name| Vec::from_iter(followed.iter().map(|database| database.sibling(name)));
-        let (resumed, fresh) = (siblings("resumed"), siblings("fresh"));
+        let [resumed, fresh, stale] = ["resumed", "fresh", "stale"].map(siblings);
         let mirrors = Vec::from_iter(followed.iter().map(|database| database.follow(&network, "")));
         let check = |ledgers: &str, versions: u64| {
             for (followed, resumed) in followed.iter().zip(&resumed) {
@@ -56,6 +56,9 @@ mod full_tier {
             compare::state(&network, &[followed.as_slice(), &resumed].concat());
         };
         check("shard1\nshard2", 1);
+        for database in &stale {
+            database.catch_up(&network, "");
+        }
         network.ok("shard add --timeout 120s");
         check("shard1\nshard2\nshard3", 1);
         import_keys(&network, "second");
@@ -70,12 +73,14 @@ mod full_tier {
         compare::state(&network, &fresh);
         compare::tables(&network, ".", &[followed.as_slice(), &fresh].concat());
 
-        // A former shard that has been switched off holds nothing up.
+        // A former shard that has been switched off holds nothing up. If a mirror has missed its end, its archive helps.
+        network.ok("archive create shard2/node1 --to former --network shard2");
         network.ok("network down --dir shard2");
         import_keys(&network, "third");
-        for database in &resumed {
-            database.run(&network, "").expect(0);
+        for (resumed, stale) in resumed.iter().zip(&stale) {
+            resumed.run(&network, "").expect(0);
+            stale.run(&network, "--archive former").expect(0);
         }
-        compare::state(&network, &resumed);
+        compare::state(&network, &[resumed, stale].concat());
     }
 }
