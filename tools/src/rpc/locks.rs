@@ -120,13 +120,15 @@ pub(crate) async fn await_release(
 
 /// Like [`submit_until_final_with`], and also returns the cause of a refusal. If a key is locked and `signer` has
 /// signed the transaction, waits at most `timeout` for the failure's receipt and for the lock, and continues with
-/// [`TransactionSigner::successor`]. It does the same if the declared reads were out of date.
-pub(crate) async fn submit_past_locks(
+/// [`TransactionSigner::successor`]. It does the same if the declared reads were out of date. It awaits `save`
+/// before it sends a successor.
+pub(crate) async fn submit_past_locks<Saving: Future<Output = Result<(), CliError>>>(
     client: &Client,
     transaction: &SignedTransaction,
     signer: Option<(&TransactionSigner, DeclaredReads)>,
     timeout: Duration,
     is_new: bool,
+    save: impl Fn(SignedTransaction) -> Saving,
 ) -> Result<(FinalStatus, Option<Detail>), CliError> {
     let (mut successor, mut backoff) = (None, Backoff::new(timeout));
     let mut corrections = 1..MAX_ATTEMPTS;
@@ -165,6 +167,7 @@ pub(crate) async fn submit_past_locks(
         if !has_failed || is_locked && !await_release(client, &status, &body.operations, &mut backoff).await {
             return Ok((FinalStatus::Executed(status), detail));
         }
+        save(next.clone()).await?;
         successor = Some(next);
     }
 }

@@ -1,6 +1,6 @@
 //! The command line and the Rust client against a node that applies a write, and then lies about it.
 
-mod gateway;
+pub(crate) mod gateway;
 
 use std::fs;
 use std::sync::{Arc, Mutex};
@@ -9,6 +9,7 @@ use std::time::Duration;
 use gateway::{Answer, Proof, Script};
 use quipu_client::linked::{Ledger, Ledgers};
 use quipu_client::{Client, ClientSettings, ProofError, WriteError};
+use quipu_crypto::id::TransactionId;
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_ledger::operation::{Namespace, Operation};
@@ -22,6 +23,17 @@ use crate::run::network::{Network, create_ledger};
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LOCKED: Answer = Answer::Failed(Detail::Locked);
 const WRONG_SHARD: Answer = Answer::Failed(Detail::WrongShard);
+
+const SHARD_NODES: [&str; 2] = ["shard1/node1", "shard2/node1"];
+
+fn two_shards() -> Network {
+    let network = Network::none();
+    for name in ["shard1", "shard2"] {
+        create_ledger(&network.path(name), name, 1, &[network.dir(), &network.path(name)]);
+    }
+    network.ok("network up --shards 2 --nodes 1 --detach");
+    network
+}
 
 /// A network whose nodes are behind gateways.
 struct Deceived {
@@ -56,6 +68,10 @@ impl Deceived {
             proof,
             ..Script::default()
         };
+    }
+
+    fn submitted(&self) -> Vec<TransactionId> {
+        Vec::from_iter(self.script.lock().unwrap().submitted.iter().map(SignedTransaction::id))
     }
 
     #[track_caller]
@@ -152,38 +168,60 @@ async fn a_refused_payment_is_not_certified_as_a_repetition() {
     asset("issue 100 --to client/savings --id a --asset EUR").expect(3);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_resumed_import_signs_no_second_successor_for_a_false_lock() {
-    let network = Network::up(1);
-    let rule = "[rule.limit]\ncheck = \"key == 'limit' || get('default', 'limit') != 0\"\nmessage = 'Too much.'";
+const SAVED_IMPORT: &str = "tx import row.csv --key key --value value --save row.saved";
+
+/// Runs an import whose first transaction fails at its declared read, and whose second is applied.
+async fn overtaken_import(network: Network, nodes: &[&str]) -> Deceived {
+    let rule = "[rule.limit]\ncheck = \"key != 'a' || get('default', '{a}limit') != 0\"\nmessage = 'Too much.'";
     fs::write(network.path("rules.toml"), rule).unwrap();
     network.ok("rules set rules.toml --namespace default");
-    network.ok("tx put limit 1");
-    network.down();
-    let test = Deceived::start(network, &["node1"]);
+    network.ok("tx put {a}limit 1");
+    network.ok("network down");
+    let test = Deceived::start(network, nodes);
+    let namespace = Namespace::new("default").unwrap();
+    let shards = Ledgers::new(test.ledger.clone()).shards(&namespace).await.unwrap();
+    let key = b"{a}limit".to_vec();
+    let plain = vec![Operation::Delete { namespace, key }];
+    let (network, operations) = match shards {
+        Some(shards) => shards.split(&plain).unwrap().remove(0),
+        None => (test.ledger.network(), plain),
+    };
     let deletion = TransactionBody {
         version: TRANSACTION_VERSION,
-        network: test.ledger.network(),
+        network,
         sender: test.ledger.key.public(),
         nonce: [1; 16],
         expires_at: quipu_node::clock::wall().plus(120_000),
-        operations: vec![Operation::Delete {
-            namespace: Namespace::new("default").unwrap(),
-            key: b"limit".to_vec(),
-        }],
+        operations,
         memo: Vec::new(),
     };
     test.script.lock().unwrap().overtaking = Some(SignedTransaction::sign(deletion, &test.ledger.key).unwrap());
-    let submitted = || Vec::from_iter(test.script.lock().unwrap().submitted.iter().map(SignedTransaction::id));
-    let import = "tx import row.csv --key key --value value --save row.saved";
-    test.network.ok(import);
-    let signed = submitted();
-    assert_eq!(signed.len(), 2, "the first transaction fails at its declared read");
+    test.network.ok(SAVED_IMPORT);
+    assert_eq!(test.submitted().len(), 2);
+    test
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_resumed_import_does_not_sign_an_applied_record_again_for_a_false_wrong_shard() {
+    let test = overtaken_import(two_shards(), &SHARD_NODES).await;
+    let (signed, path) = (test.submitted(), test.network.path("row.saved"));
+    // As if the import had been killed before it got the outcome.
+    let journal = fs::read_to_string(&path).unwrap();
+    fs::write(path, journal.strip_suffix("0 applied\n").unwrap()).unwrap();
+    test.lie(Answer::Cause(Detail::WrongShard), Proof::True);
+    test.network.ok(&format!("{SAVED_IMPORT} --resume"));
+    assert_eq!(test.submitted(), signed[1..]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_resumed_import_signs_no_second_successor_for_a_false_lock() {
+    let test = overtaken_import(Network::up(1), &["node1"]).await;
+    let signed = test.submitted();
     // The node claims a lock at that read, and then one at the put, which the receipt disproves.
     for (answer, sent, exit) in [(Answer::Cause(Detail::Locked), 2, 0), (LOCKED, 1, 6)] {
         test.lie(answer, Proof::True);
-        let said = test.network.run(&format!("{import} --resume"));
-        assert_eq!(submitted(), signed[..sent], "{answer:?}");
+        let said = test.network.run(&format!("{SAVED_IMPORT} --resume"));
+        assert_eq!(test.submitted(), signed[..sent], "{answer:?}");
         said.expect(exit);
     }
 }
@@ -236,13 +274,9 @@ async fn the_rust_client_signs_once_unless_it_lacks_the_genesis() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_shard_cannot_have_a_write_or_an_intent_signed_again() {
-    let network = Network::none();
-    for name in ["shard1", "shard2"] {
-        create_ledger(&network.path(name), name, 1, &[network.dir(), &network.path(name)]);
-    }
-    network.ok("network up --shards 2 --nodes 1 --detach");
+    let network = two_shards();
     network.ok("network down");
-    let test = Deceived::start(network, &["shard1/node1", "shard2/node1"]);
+    let test = Deceived::start(network, &SHARD_NODES);
     let ledgers = Ledgers::new(test.ledger.clone());
     let shards = ledgers
         .shards(&Namespace::new("default").unwrap())

@@ -72,6 +72,9 @@ struct Target {
 
 /// Sends a transaction until its status is final, and finds out why a policy refused it. With a `signer`, it waits for
 /// a locked key, and corrects the [`DeclaredReads`].
+///
+/// Each successor is added to the `journal` under the record's number. Otherwise a node could tell a resumed import that
+/// the first transaction failed with `wrong_shard`, and have the record signed anew although a successor was applied.
 pub(super) async fn finish(
     client: &Client,
     transaction: &SignedTransaction,
@@ -79,11 +82,18 @@ pub(super) async fn finish(
     is_resumable: bool,
     timeout: Duration,
     is_new: bool,
+    journal: Option<(&Journal, u64)>,
 ) -> Result<Finished, CliError> {
     let operations = &transaction.body().operations;
     let given = split_record(operations).0.len();
     let signer = signer.map(|signer| (signer, DeclaredReads { given, is_resumable }));
-    let (status, detail) = submit_past_locks(client, transaction, signer, timeout, is_new).await?;
+    let save = |successor: SignedTransaction| async move {
+        match journal {
+            Some((journal, record)) => journal.add_attempt(record, &successor).await,
+            None => Ok(()),
+        }
+    };
+    let (status, detail) = submit_past_locks(client, transaction, signer, timeout, is_new, save).await?;
     let is_repeat = matches!(detail, Some(Detail::AlreadyWritten | Detail::IdUsed))
         && refusal::is_repeat(client, operations, timeout).await?;
     let holder = match (&status, detail) {
@@ -207,7 +217,8 @@ impl ShardRouter {
             if let Some(journal) = self.journal.as_ref().filter(|_| is_new) {
                 journal.add_attempt(record, &transaction).await?;
             }
-            let mut finished = match finish(&ledger.client, &transaction, Some(signer), true, timeout, is_new).await {
+            let (client, journal) = (&ledger.client, self.journal.as_ref().zip(Some(record)));
+            let mut finished = match finish(client, &transaction, Some(signer), true, timeout, is_new, journal).await {
                 Ok(finished) => finished,
                 Err(failure) => {
                     return Err(self

@@ -250,7 +250,7 @@ impl BulkRun<'_> {
             self.in_flight.spawn(async move {
                 let final_status = match (&item.content, router) {
                     (BulkPayload::Signed(signed), _) => {
-                        finish(&client, signed, signer.as_deref(), is_resumable, timeout, is_new).await
+                        finish(&client, signed, signer.as_deref(), is_resumable, timeout, is_new, None).await
                     }
                     (BulkPayload::Unsigned(operations), Some(router)) => {
                         Box::pin(router.finish(ticket, operations, timeout)).await

@@ -197,7 +197,8 @@ impl<'s> Importer<'s> {
                     // An id pays once, so a repeated import need not sign the same transactions.
                     let declared = DeclaredReads::after(&operations);
                     let transaction = signer.sign([operations, reads].concat(), memo)?;
-                    submit_past_locks(&client, &transaction, Some((&signer, declared)), timeout, true).await
+                    let signer = Some((&*signer, declared));
+                    submit_past_locks(&client, &transaction, signer, timeout, true, async |_| Ok(())).await
                 };
                 in_flight.spawn(async move { (index, response.await) });
             }
