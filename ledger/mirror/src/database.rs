@@ -26,6 +26,15 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Result<T, E = MirrorError> = std::result::Result<T, E>;
 
+/// What a transaction does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Read,
+    Write,
+    /// Creates the tables, or adds a ledger to them. Such transactions run one at a time.
+    Create,
+}
+
 /// A connection to either database. Dropping it rolls its transaction back.
 trait Connection: Send {
     /// Runs statements without parameters.
@@ -37,8 +46,8 @@ trait Connection: Send {
     /// Inserts rows in the fastest way.
     fn append(&self, sql: &Sql, table: &SqlTable, rows: &[&Row]) -> Result<()>;
 
-    /// Begins a transaction that writes. Exclusive ones run one at a time.
-    fn begin(&self, is_exclusive: bool) -> Result<()>;
+    /// Begins a transaction. Reads need one too, because PostgreSQL's timeouts are set for each transaction.
+    fn begin(&self, access: Access) -> Result<()>;
 
     /// A row for each table, view and index: its name, and a field that is NULL unless it is a table of the mirror.
     fn relations(&self) -> Result<Vec<Row>>;
@@ -72,7 +81,7 @@ impl Database {
     /// # Errors
     /// If the database cannot be used, or its tables are not a mirror's of this version.
     pub fn positions(&mut self) -> Result<Vec<Position>> {
-        self.with_session(Session::positions)
+        self.transaction(Access::Read, Session::positions)
     }
 
     /// The position of the ledger `network`. A ledger that is new to the tables gets `name`, or its network id if that
@@ -81,7 +90,7 @@ impl Database {
     /// # Errors
     /// Like [`Self::positions`], and if the tables have only other ledgers.
     pub fn position(&mut self, name: &str, network: NetworkId, shards: &[NetworkId]) -> Result<Position> {
-        self.with_session(|session| {
+        self.transaction(Access::Read, |session| {
             Position::before_genesis(session.sql.dialect, name, network, shards).among(&session.positions()?)
         })
     }
@@ -95,15 +104,15 @@ impl Database {
         let Some(end) = batch.end().row().filter(|_| !batch.is_empty()) else {
             return Ok(true);
         };
-        self.with_session(|session| {
-            session.connection.begin(batch.start.context.is_none())?;
+        let access = batch.start.context().map_or(Access::Create, |_| Access::Write);
+        self.transaction(access, |session| {
             let is_next = session.move_position(&batch.start, &end)?;
             if is_next {
                 session.write(&batch.changes)?;
+            } else {
+                // Commits an empty transaction instead, because a user's statement trigger has run nonetheless.
+                session.connection.execute("ROLLBACK; BEGIN")?;
             }
-            session
-                .connection
-                .execute(if is_next { "COMMIT" } else { "ROLLBACK" })?;
             Ok(is_next)
         })
     }
@@ -111,7 +120,7 @@ impl Database {
     /// The keys and values of the ledger's ring records in `state`, which list the shards of each sharded namespace.
     pub(crate) fn rings(&mut self, position: &Position) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let columns = ["ledger", "namespace"].map(|name| Column::new(name, ColumnType::Text));
-        let rows = self.with_session(|Session { connection, sql }| {
+        let rows = self.transaction(Access::Read, |Session { connection, sql }| {
             let binary = if sql.dialect == Dialect::Postgres {
                 "bytea"
             } else {
@@ -125,9 +134,11 @@ impl Database {
         Ok(rows.iter().filter_map(pair).collect())
     }
 
-    fn with_session<T>(&mut self, work: impl FnOnce(&Session) -> Result<T>) -> Result<T> {
+    fn transaction<T>(&mut self, access: Access, work: impl FnOnce(&Session) -> Result<T>) -> Result<T> {
         let session = self.session.take().map_or_else(|| Session::open(&self.target), Ok)?;
-        let result = work(&session).map_err(|error| session.diagnose(error))?;
+        let result = session
+            .transaction(access, work)
+            .map_err(|error| session.diagnose(error))?;
         self.session = Some(session);
         Ok(result)
     }
@@ -149,16 +160,23 @@ impl Session {
             connection,
             sql: Sql::new(target.schema()),
         };
-        let has_tables = session.has_tables()?;
+        let has_tables = session.transaction(Access::Read, Self::has_tables)?;
         session.connection.prepare()?;
         if !has_tables {
-            session.connection.begin(true)?;
+            session.connection.begin(Access::Create)?;
             if !session.has_tables()? {
                 session.connection.execute(&session.sql.create_all())?;
             }
             session.connection.execute("COMMIT")?;
         }
         Ok(session)
+    }
+
+    /// After an error, the transaction may still be open.
+    fn transaction<T>(&self, access: Access, work: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
+        self.connection.begin(access)?;
+        let result = work(self)?;
+        self.connection.execute("COMMIT").map(|()| result)
     }
 
     /// Whether all tables exist, or else none. Anything between is an error.
@@ -190,7 +208,7 @@ impl Session {
         let MirrorError::Refused(_) = error else { return error };
         // This fails if no transaction is open.
         drop(self.connection.execute("ROLLBACK"));
-        match self.has_tables() {
+        match self.transaction(Access::Read, Self::has_tables) {
             Ok(false) => MirrorError::Damaged("they have been dropped".to_owned()),
             Ok(true) | Err(MirrorError::Refused(_) | MirrorError::Unavailable(_)) => error,
             Err(cause) => cause,
@@ -210,8 +228,22 @@ impl Session {
         }
     }
 
+    /// Fails if a position was renamed or deleted, or has outlived its rows. One statement sees both tables at one moment.
+    fn check_last_blocks(&self) -> Result<()> {
+        let prefix = &self.sql.prefix;
+        let mismatches = self.connection.select(&format!(
+            "SELECT 1 FROM {prefix}quipu_mirror AS m
+            WHERE height <> coalesce((SELECT max(height) FROM {prefix}blocks WHERE ledger = m.ledger), -1)
+            UNION ALL
+            SELECT 1 WHERE NOT EXISTS (SELECT 1 FROM {prefix}quipu_mirror) AND EXISTS (SELECT 1 FROM {prefix}blocks)"
+        ))?;
+        let damaged = || MirrorError::Damaged("`quipu_mirror` does not match `blocks`".to_owned());
+        mismatches.is_empty().then_some(()).ok_or_else(damaged)
+    }
+
     fn positions(&self) -> Result<Vec<Position>> {
         self.check_version()?;
+        self.check_last_blocks()?;
         let (prefix, columns) = (&self.sql.prefix, names(&POSITIONS.columns));
         let rows = self
             .connection
@@ -231,7 +263,7 @@ impl Session {
                  WHERE hash = '{hash}' AND schema_version = {SCHEMA_VERSION}"
             )
         } else {
-            // The transaction is exclusive, so no mirror of another network can pass this check at the same time.
+            // Under `Access::Create`, no mirror of another network can pass this check at the same time.
             let current = start.clone().among(&self.positions()?)?;
             if current.context.is_some() || current.name != start.name {
                 return Ok(false);
@@ -241,7 +273,14 @@ impl Session {
         let moved = self
             .connection
             .query(&format!("{statement} RETURNING 1"), columns, &[end]);
-        Ok(!moved.map_err(|error| error.in_table(POSITIONS.name))?.is_empty())
+        let is_moved = !moved.map_err(|error| error.in_table(POSITIONS.name))?.is_empty();
+        let last_block = |position: &Position| position.context().map(|context| context.tip().id());
+        let is_start = |stored: &Position| last_block(stored) == last_block(start);
+        // Unless the position has changed, the caller would repeat this batch for ever.
+        if !is_moved && (start.context.is_none() || self.positions()?.iter().any(is_start)) {
+            return Err(MirrorError::Refused("the database ignored the change".to_owned()).in_table(POSITIONS.name));
+        }
+        Ok(is_moved)
     }
 
     fn write(&self, changes: &Changes) -> Result<()> {

@@ -53,10 +53,16 @@ impl MirrorError {
 
     /// Adds the table that refused a change.
     pub(crate) fn in_table(self, table: &str) -> Self {
+        self.explained(
+            &format!("cannot write to table `{table}`"),
+            "if the cause is an index, constraint or trigger of yours, change or drop it, because the mirror never \
+             skips a row",
+        )
+    }
+
+    /// Adds to a refusal what has failed and what the user can do.
+    pub(crate) fn explained(self, failure: &str, advice: &str) -> Self {
         let Self::Refused(cause) = self else { return self };
-        Self::Refused(format!(
-            "cannot write to table `{table}`: {cause}; if the cause is an index, constraint or trigger of yours, change \
-             or drop it, because the mirror never skips a row"
-        ))
+        Self::Refused(format!("{failure}: {cause}; {advice}"))
     }
 }

@@ -193,7 +193,7 @@ fn url_parameters(url: &str) -> Result<BTreeMap<&str, String>, MirrorError> {
     ensure(
         !url.rsplit_once('@').is_some_and(has_password) && !decoded.contains("password="),
         "the URL must not contain a password, because other users can see it in the process list; set PGPASSWORD or \
-         pass --password-file",
+         pass --password-file, and write an `@` after the host as %40",
     )?;
     let (rest, query) = url.split_once('?').unwrap_or((url, ""));
     let (rest, database) = rest.split_once('/').unwrap_or((rest, ""));

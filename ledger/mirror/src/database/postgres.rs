@@ -12,7 +12,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_postgres::Client;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
-use super::{Connection, LOCK_TIMEOUT, Result, tls};
+use super::{Access, Connection, LOCK_TIMEOUT, Result, tls};
 use crate::error::MirrorError;
 use crate::row::Row;
 use crate::schema::{Column, Sql, SqlTable, VALUE_JSON, names, quoted};
@@ -24,7 +24,7 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 const HUNG_SECONDS: u32 = 15;
 /// A statement gets about this many bytes of rows, so that the timeouts do not depend on the size of a batch.
 const STATEMENT_BYTES: usize = 1024 * 1024;
-/// The key of the advisory lock of exclusive transactions.
+/// The key of the advisory lock of [`Access::Create`].
 const EXCLUSIVE_LOCK: i64 = i64::from_be_bytes(*b"quipusql");
 /// The signature of binary `COPY`, no flags and no header extension.
 const COPY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
@@ -144,7 +144,8 @@ impl Connection for Postgres {
         Ok(())
     }
 
-    fn begin(&self, is_exclusive: bool) -> Result<()> {
+    fn begin(&self, access: Access) -> Result<()> {
+        let is_exclusive = access == Access::Create;
         // At a stricter level, which a user can make the default, a statement would not see what the lock's last holder wrote.
         self.execute(&format!(
             "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {}; SET LOCAL statement_timeout = {};
@@ -167,9 +168,20 @@ impl Connection for Postgres {
         // A role that may not do this can still mirror.
         drop(self.disconnect_hung_mirror());
         // `IF NOT EXISTS` would need the privilege to create schemas even if the schema exists.
-        self.begin(true)?;
-        if self.query_catalogue("TABLE own_schema")?.is_empty() {
-            self.execute(&format!("CREATE SCHEMA {}", quoted(&self.schema)))?;
+        let has_schema = || self.query_catalogue("TABLE own_schema").map(|rows| !rows.is_empty());
+        // The lock is shared with the mirrors of all other schemas, so a mere reconnection must not wait for it.
+        if has_schema()? {
+            return Ok(());
+        }
+        self.begin(Access::Create)?;
+        if !has_schema()? {
+            let statement = format!("CREATE SCHEMA {}", quoted(&self.schema));
+            self.execute(&statement).map_err(|error| {
+                error.explained(
+                    &format!("cannot create schema {:?}", self.schema),
+                    "have an administrator create it for this user, or name another one with --schema",
+                )
+            })?;
         }
         self.execute("COMMIT")
     }

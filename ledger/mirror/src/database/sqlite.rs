@@ -6,15 +6,26 @@ use quipu_analytics::tables::ColumnType;
 use rusqlite::ErrorCode;
 use rusqlite::types::ValueRef;
 
-use super::{Connection, LOCK_TIMEOUT, Result};
+use super::{Access, Connection, LOCK_TIMEOUT, Result};
 use crate::error::MirrorError;
 use crate::row::Row;
 use crate::schema::{Column, Sql, SqlTable};
 
 pub(super) fn open(path: &Path) -> Result<rusqlite::Connection> {
-    let connection = rusqlite::Connection::open(path).map_err(classify)?;
+    let connection = rusqlite::Connection::open(path).map_err(|error| {
+        classify(error).explained("SQLite", "name a file in a directory that exists and is writable")
+    })?;
     connection.busy_timeout(LOCK_TIMEOUT).map_err(classify)?;
     connection.set_prepared_statement_cache_capacity(32);
+    // In a UTF-16 file, text that is cast to a BLOB never equals a key, so the mirror would not find the shards.
+    if connection
+        .select("SELECT 1 FROM pragma_encoding WHERE encoding = 'UTF-8'")?
+        .is_empty()
+    {
+        return Err(MirrorError::Refused(
+            "the file's encoding is not UTF-8; use a new file".to_owned(),
+        ));
+    }
     Ok(connection)
 }
 
@@ -42,8 +53,15 @@ impl Connection for rusqlite::Connection {
         self.query(&sql.insert(table), &table.columns, rows).map(drop)
     }
 
-    fn begin(&self, _is_exclusive: bool) -> Result<()> {
-        Connection::execute(self, "BEGIN IMMEDIATE")
+    fn begin(&self, access: Access) -> Result<()> {
+        Connection::execute(
+            self,
+            if access == Access::Read {
+                "BEGIN"
+            } else {
+                "BEGIN IMMEDIATE"
+            },
+        )
     }
 
     fn relations(&self) -> Result<Vec<Row>> {

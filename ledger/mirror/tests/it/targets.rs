@@ -47,6 +47,7 @@ fn a_mistake_is_named_and_the_text_is_not_repeated() {
         ("postgres://ann:1/secret@h/d", "PGPASSWORD"),
         ("postgres://h/d?Pass%77ord=secret", "PGPASSWORD"),
         ("postgres://h/d password=secret", "PGPASSWORD"),
+        ("postgres://h:6/d?user=ann@firm", "%40"),
         ("postgres://ann:secret/d", "port"),
         ("postgres://ann:secret%40h:6/d", "one host"),
         ("postgres://h/d?pwd=secret", "these names"),

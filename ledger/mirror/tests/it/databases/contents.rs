@@ -67,6 +67,13 @@ fn assert_equals_ledger(tables: &Tables<'_>, name: &str, ledger: &Ledger) {
     let query =
         format!("SELECT namespace, key, value FROM state WHERE ledger = '{name}' AND namespace IN ('{spaces}')");
     assert_eq!(tables.rows(&query), Vec::from_iter(state));
+
+    // Execution also writes to the other namespaces, but must not have changed a key that `state` has.
+    for row in tables.rows(&query.replace(" IN ", " NOT IN ")) {
+        let [space, key, value] = Vec::from_iter(row.split('|')).try_into().unwrap();
+        let stored = ledger.value(space, &hex::decode(key.trim_start_matches(r"\x")).unwrap());
+        assert_eq!(stored.map(binary).as_deref(), Some(value), "{row}");
+    }
 }
 
 fn random_payments_give_the_ledgers_balances(new: NewTables<'_>) {
@@ -221,6 +228,25 @@ fn only_json_within_the_limits_is_json(tables: &Tables<'_>) {
     let changed =
         format!("SELECT count(*) FROM state WHERE CASE WHEN value_json IS NOT NULL THEN value_json <> {parsed} END");
     assert_eq!(tables.rows(&changed), ["0"]);
+}
+
+#[test]
+fn a_batch_ends_at_10_000_transactions() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut database = Tables::Sqlite(dir.path().join("db")).open();
+    let mut chain = Ledger::founded(0).chain;
+    let transaction = chain.sign(BOB, 30_000, vec![delete(SPREAD, "k")]);
+    for _ in 0..3 {
+        chain.append(vec![transaction.clone(); 3_300]);
+    }
+    let recorded = chain.recorded();
+    let batch = batch(position(&mut database, &recorded).unwrap(), &recorded);
+    let room = 10_000 - recorded.iter().map(|block| block.outcomes().len()).sum::<usize>();
+    let has_room = [room, room + 1].map(|count| {
+        chain.append(vec![transaction.clone(); count]);
+        batch.has_room_for(chain.recorded().last().unwrap())
+    });
+    assert_eq!(has_room, [true, false]);
 }
 
 #[test]

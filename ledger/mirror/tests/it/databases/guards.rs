@@ -15,6 +15,8 @@ pub fn check_all(new: NewTables<'_>) {
     a_batch_applies_only_at_its_start(new, &chain);
     racing_mirrors_write_each_block_once(&new("race"), &chain);
     a_users_index_can_stop_the_mirror_until_it_is_dropped(&new("indexed"), &chain);
+    a_users_trigger_commits_or_fails_with_the_batch(&new("triggered"), &chain);
+    a_trigger_that_skips_the_position_is_an_error(new, &chain);
     foreign_tables_are_left_alone(new, &chain);
     changed_tables_are_reported(new, &chain);
 }
@@ -83,6 +85,47 @@ fn a_users_index_can_stop_the_mirror_until_it_is_dropped(tables: &Tables<'_>, ch
     assert_eq!(tables.rows("SELECT * FROM named"), ["a", "b"]);
 }
 
+/// Creates a row trigger that runs `statement`. In PostgreSQL, a `BEFORE` trigger then skips the row.
+fn create_trigger(tables: &Tables<'_>, event: &str, statement: &str) {
+    tables.execute(&tables.pick(
+        format!("CREATE TRIGGER own {event} BEGIN {statement}; END"),
+        format!(
+            "CREATE FUNCTION own() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
+            AS $$ BEGIN {statement}; RETURN NULL; END $$;
+            CREATE TRIGGER own {event} FOR EACH ROW EXECUTE FUNCTION own()"
+        ),
+    ));
+}
+
+fn a_users_trigger_commits_or_fails_with_the_batch(tables: &Tables<'_>, chain: &[RecordedBlock]) {
+    let mut database = tables.open();
+    mirror(&mut database, &chain[..chain.len() - 1]).unwrap();
+    tables.execute("CREATE TABLE outbox (name text UNIQUE); INSERT INTO outbox VALUES ('b')");
+    let copy = format!("INSERT INTO outbox SELECT NEW.key_text WHERE NEW.namespace = '{SPREAD}'");
+    create_trigger(tables, "AFTER INSERT ON writes", &copy);
+    let last = batch(position(&mut database, chain).unwrap(), chain);
+    assert_fails(database.commit(&last), "Refused", "table `writes`");
+    assert_eq!(tables.rows("DELETE FROM outbox RETURNING name"), ["b"]);
+    assert_eq!([(); 2].map(|()| database.commit(&last).unwrap()), [true, false]);
+    assert_eq!(tables.rows("SELECT name FROM outbox"), ["a", "b"]);
+}
+
+fn a_trigger_that_skips_the_position_is_an_error(new: NewTables<'_>, chain: &[RecordedBlock]) {
+    for (event, blocks) in [("insert", 0), ("update", 1)] {
+        let tables = new(&format!("skipped_{event}"));
+        let mut database = tables.open();
+        let first = batch(position(&mut database, chain).unwrap(), &chain[..blocks]);
+        assert!(database.commit(&first).unwrap());
+        let skip = tables.pick("SELECT RAISE(IGNORE)", "NULL");
+        create_trigger(&tables, &format!("BEFORE {event} ON quipu_mirror"), skip);
+        assert_fails(
+            mirror(&mut database, chain),
+            "Refused",
+            "`quipu_mirror`: the database ignored",
+        );
+    }
+}
+
 fn foreign_tables_are_left_alone(new: NewTables<'_>, chain: &[RecordedBlock]) {
     for name in ["Accounts", "payments", "quipu_mirror", "unrelated"] {
         let tables = new(&format!("with_{}", name.to_lowercase()));
@@ -113,6 +156,10 @@ fn changed_tables_are_reported(new: NewTables<'_>, chain: &[RecordedBlock]) {
         ("DROP TABLE quipu_mirror", "Damaged", "`quipu_mirror` is missing"),
         ("DROP TABLE state; CREATE TABLE state (id int)", "ForeignTable", "state"),
         ("DELETE FROM balances", "Damaged", "balances"),
+        ("DELETE FROM blocks", "Damaged", "does not match"),
+        ("DELETE FROM quipu_mirror", "Damaged", "does not match"),
+        ("UPDATE quipu_mirror SET ledger = 'x'", "Damaged", "does not match"),
+        ("UPDATE quipu_mirror SET hash = 'x'", "Damaged", "quipu_mirror"),
         ("UPDATE quipu_mirror SET height = 1", "Damaged", "quipu_mirror"),
         ("UPDATE quipu_mirror SET context = 'x'", "Damaged", "quipu_mirror"),
         (
@@ -129,6 +176,15 @@ fn changed_tables_are_reported(new: NewTables<'_>, chain: &[RecordedBlock]) {
         assert_fails(mirror(&mut running, chain), variant, detail);
         assert_fails(mirror(&mut tables.open(), chain), variant, detail);
     }
+}
+
+#[test]
+fn an_unusable_file_is_refused_with_advice() {
+    let dir = tempfile::tempdir().unwrap();
+    let [wide, lost] = ["wide", "missing/db"].map(|name| Tables::Sqlite(dir.path().join(name)));
+    wide.execute("PRAGMA encoding = 'UTF-16'; CREATE TABLE own (id int)");
+    assert_fails(wide.open().positions(), "Refused", "not UTF-8");
+    assert_fails(lost.open().positions(), "Refused", "directory that exists");
 }
 
 #[test]

@@ -35,7 +35,11 @@ fn a_role_needs_only_its_schema(server: &PostgresServer, chain: &[RecordedBlock]
             .unwrap(),
         "3"
     );
-    assert_fails(open(&url, "other").positions(), "Refused", "permission denied");
+    assert_fails(
+        open(&url, "other").positions(),
+        "Refused",
+        "schema \"other\": permission denied",
+    );
     mirror(&mut open(&server.url(), &schema.repeat(2)), chain).unwrap();
 }
 
@@ -135,21 +139,17 @@ fn a_silent_server_times_out() {
 }
 
 mod full_tier {
-    use std::process::Stdio;
+    use std::process::{Child, Stdio};
 
     use quipu_testkit::wait_until;
 
     use super::*;
 
-    #[test]
-    #[ignore = "waits for the timeout of a hung mirror"]
-    fn a_mirror_that_hangs_in_copy_is_disconnected() {
-        let Some(server) = PostgresServer::start() else { return };
-        let (mut database, chain) = (open(&server.url(), "quipu"), chain());
-        mirror(&mut database, &chain[..1]).unwrap();
+    /// Starts a session that keeps the locks of `statements` while it waits for the rows of a `COPY`.
+    fn hang_after(server: &PostgresServer, statements: &str) -> Child {
         let mut psql = server.client("psql");
-        psql.args(["-c", "UPDATE quipu_mirror SET height = 1; COPY blocks FROM STDIN"]);
-        let mut hung = psql
+        psql.args(["-c", &format!("{statements}; COPY blocks FROM STDIN")]);
+        let hung = psql
             .env("PGAPPNAME", "quipu mirror")
             .stdin(Stdio::piped())
             .spawn()
@@ -157,6 +157,41 @@ mod full_tier {
         wait_until("the copy begins", || {
             server.sql("SELECT count(*) FROM pg_stat_progress_copy").unwrap() == "1"
         });
+        hung
+    }
+
+    #[test]
+    #[ignore = "waits for two lock timeouts"]
+    fn a_locked_schema_times_out_and_does_not_block_another() {
+        let Some(server) = PostgresServer::start() else { return };
+        let (mut database, chain) = (open(&server.url(), "quipu"), chain());
+        mirror(&mut database, &chain[..1]).unwrap();
+        mirror(&mut open(&server.url(), "other"), &chain[..1]).unwrap();
+        let key = i64::from_be_bytes(*b"quipusql");
+        let mut hung = hang_after(
+            &server,
+            &format!("LOCK quipu_mirror; SELECT pg_advisory_xact_lock({key})"),
+        );
+        mirror(&mut open(&server.url(), "other"), &chain).unwrap();
+        // The first call has a connection, and the second opens one.
+        for _ in 0..2 {
+            assert_fails(database.positions(), "Unavailable", "lock timeout");
+        }
+        assert_eq!(
+            server.sql("SELECT count(*) FROM pg_locks WHERE NOT granted").unwrap(),
+            "0"
+        );
+        hung.wait().unwrap();
+        mirror(&mut database, &chain).unwrap();
+    }
+
+    #[test]
+    #[ignore = "waits for the timeout of a hung mirror"]
+    fn a_mirror_that_hangs_in_copy_is_disconnected() {
+        let Some(server) = PostgresServer::start() else { return };
+        let (mut database, chain) = (open(&server.url(), "quipu"), chain());
+        mirror(&mut database, &chain[..1]).unwrap();
+        let mut hung = hang_after(&server, "UPDATE quipu_mirror SET height = 1");
         assert_fails(mirror(&mut database, &chain), "Unavailable", "lock timeout");
         wait_until("the standby takes over", || mirror(&mut database, &chain).is_ok());
         assert!(!hung.wait().unwrap().success());
