@@ -12,6 +12,10 @@ use crate::row::Row;
 use crate::schema::{Column, Sql, SqlTable};
 
 pub(super) fn open(path: &Path) -> Result<rusqlite::Connection> {
+    // SQLite takes a file of one byte for an empty database, and would overwrite it.
+    if path.metadata().is_ok_and(|file| file.len() == 1) {
+        return Err(MirrorError::Refused("file is not a database".to_owned()));
+    }
     let connection = rusqlite::Connection::open(path).map_err(|error| {
         classify(error).explained("SQLite", "name a file in a directory that exists and is writable")
     })?;

@@ -191,7 +191,7 @@ fn an_unusable_file_is_refused_with_advice() {
 fn a_file_that_is_not_a_database_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("notes");
-    for text in ["some notes".to_owned(), "x".repeat(8192)] {
+    for text in ["x".to_owned(), "some notes".to_owned(), "x".repeat(8192)] {
         fs::write(&path, &text).unwrap();
         assert_fails(
             Tables::Sqlite(path.clone()).open().positions(),
