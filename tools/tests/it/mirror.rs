@@ -4,6 +4,7 @@ mod compare;
 mod credentials;
 mod database;
 mod faults;
+mod one_liar;
 mod shards;
 mod sources;
 

@@ -1,7 +1,8 @@
 //! Following one ledger: choosing a source for the next blocks, and deciding which failures to retry.
 //!
 //! A *round* reads the stored position, surveys the nodes, and copies from the best one until the mirror has caught up
-//! and a second has passed. If that node fails, it tries the others, and then the archives.
+//! and a second has passed. If that node fails, it tries the others, and then the archives. If it is slow, the next
+//! round prefers another one.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use quipu_client::{ReadError, SeedNode};
 use quipu_crypto::id::{Height, NetworkId};
 use tokio::time::sleep;
 
-use super::nodes::{Head, Node, Nodes};
+use super::nodes::{Head, Node, Nodes, half_of_voters};
 use super::writer::Writer;
 use super::{FollowError, Mirror};
 use crate::verifier::has_certificates;
@@ -23,6 +24,8 @@ use crate::{MirrorError, VerifyError};
 const PIPELINE_BLOCKS: usize = 32;
 /// How long the mirror takes new blocks from one node before it surveys all nodes again.
 const ROUND_TIME: Duration = Duration::from_secs(1);
+/// How long the mirror waits in all for one node's blocks before another node gets a turn.
+const TURN_TIME: Duration = Duration::from_secs(5);
 /// The interval between requests for new blocks, and for the certificate of pending ones.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -33,8 +36,14 @@ struct Follower<'m> {
     network: NetworkId,
     writer: Writer<'m>,
     contacts: &'m [SeedNode],
-    /// Without `follow`: a height that includes every write that was acknowledged before the start.
-    target: Option<Height>,
+}
+
+/// How copying from a node has ended, if without an error.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    Complete,
+    /// Blocks are left after [`TURN_TIME`].
+    Expired,
 }
 
 /// Copies one ledger up to its newest block, or for ever.
@@ -59,8 +68,8 @@ pub(super) async fn run(mirror: &Mirror, ledgers: &Ledgers, network: NetworkId) 
         // A failure of the sources is certain only in a retry, which looks for new nodes and waits for all of them.
         let is_certain = std::mem::replace(&mut is_retry, result.is_err()) && !has_advanced;
         let error = match result {
-            Ok(()) if options.follow => continue,
-            Ok(()) => break Ok(()),
+            Ok(Turn::Complete) if !options.follow => break Ok(()),
+            Ok(_) => continue,
             Err(error) => error,
         };
         let is_database = matches!(error, FollowError::Database(_));
@@ -112,11 +121,10 @@ impl<'m> Follower<'m> {
             network,
             writer,
             contacts: if is_first { &mirror.options.contacts } else { &[] },
-            target: None,
         })
     }
 
-    async fn round(&mut self, nodes: &mut Nodes, is_retry: bool) -> Result<(), FollowError> {
+    async fn round(&mut self, nodes: &mut Nodes, is_retry: bool) -> Result<Turn, FollowError> {
         self.writer.reload().await?;
         if is_retry {
             nodes.discover(self.writer.ledger()).await;
@@ -126,18 +134,10 @@ impl<'m> Follower<'m> {
             self.writer.verified().tip().membership(),
             self.contacts,
         )?;
-        let survey = nodes.survey(is_retry).await;
-        // The position was read before the survey, so a current node of the same chain cannot be below it.
-        let current = survey.iter().flatten().filter(|head| head.is_current);
-        if let Some(best) = current.max_by_key(|head| head.height) {
-            self.mirror.status(self.network).on_report(best.height, Instant::now());
-            if best.height < self.writer.verified().height() {
-                return Err(self.other_chain(best.node));
-            }
-        }
-        let (heads, mut result) = match survey {
-            Ok(heads) => {
-                let result = self.copy_from_any(&heads, nodes.len()).await;
+        let (heads, mut result) = match nodes.survey(is_retry).await {
+            Ok(mut heads) => {
+                self.check_heights(&mut heads, is_retry)?;
+                let result = self.copy_from_any(&heads, nodes).await;
                 (heads, result)
             }
             Err(error) => (Vec::new(), Err(error.into())),
@@ -148,21 +148,45 @@ impl<'m> Follower<'m> {
                 let copied = self.copy_from_archive(archive).await;
                 self.flush_after(copied).await?;
                 if !heads.is_empty() {
-                    result = self.copy_from_any(&heads, nodes.len()).await;
+                    result = self.copy_from_any(&heads, nodes).await;
                 }
             }
         }
         result
     }
 
-    /// Tries one node after another. `heads` are the answers of some of `nodes` nodes.
-    async fn copy_from_any(&mut self, heads: &[Head<'_>], nodes: usize) -> Result<(), FollowError> {
-        let (mut failure, mut silent) = (None, nodes);
+    /// The position was read before the survey, so a current node that is below it lies or has another chain. The
+    /// latter ends the database's use, so it takes a retry, and is not believed against the other voters.
+    fn check_heights(&self, heads: &mut [Head<'_>], is_retry: bool) -> Result<(), FollowError> {
+        let is_below = |head: &Head<'_>| head.height < self.writer.verified().height();
+        let current = heads.iter().filter(|head| head.is_current);
+        if let Some(best) = current.max_by_key(|head| head.height) {
+            let is_disputed = half_of_voters(heads, |head| !is_below(head)) && !half_of_voters(heads, is_below);
+            if !is_below(best) {
+                self.mirror.status(self.network).on_report(best.height, Instant::now());
+            } else if is_retry && !is_disputed {
+                return Err(self.other_chain(best.node));
+            }
+        }
+        for head in heads {
+            head.is_current &= !is_below(head);
+        }
+        Ok(())
+    }
+
+    /// Tries one node after another. A node cannot complete the round while half of the voters report more blocks.
+    async fn copy_from_any(&mut self, heads: &[Head<'_>], nodes: &Nodes) -> Result<Turn, FollowError> {
+        let (mut failure, mut silent) = (None, nodes.len());
         for head in heads {
             let copied = self.copy_from_node(head).await;
-            match self.flush_after(copied).await {
-                Ok(()) if head.is_current => return Ok(()),
-                Ok(()) => {}
+            let copied = self.flush_after(copied).await;
+            let has_more = |other: &Head<'_>| other.goal(self.mirror.options.follow) > self.writer.verified().height();
+            match copied {
+                Ok(Turn::Complete) if !head.is_current || half_of_voters(heads, has_more) => {}
+                Ok(turn) => {
+                    nodes.on_delivery(head.node);
+                    return Ok(turn);
+                }
                 // A node that a forced recovery has excluded may still serve the old chain.
                 Err(FollowError::Verify(_, VerifyError::OtherChain(_))) if !head.is_current => {}
                 Err(FollowError::Nodes(ReadError::Unavailable(Unavailable::NotKnownHere { .. }))) => {
@@ -171,12 +195,12 @@ impl<'m> Follower<'m> {
                 Err(error) if error.is_source_unavailable() => {
                     head.node.avoid();
                     self.writer.discard_pending();
-                    (self.target, failure) = (None, failure.or(Some(error)));
+                    failure = failure.or(Some(error));
                 }
                 Err(error) => return Err(error),
             }
         }
-        if silent < nodes {
+        if silent < nodes.len() {
             let height = self.writer.next();
             return Err(FollowError::NotWhole { height, silent });
         }
@@ -184,7 +208,7 @@ impl<'m> Follower<'m> {
     }
 
     /// Copies what the node has reported. If the node is current, also waits until that is certified.
-    async fn copy_from_node(&mut self, head: &Head<'_>) -> Result<(), FollowError> {
+    async fn copy_from_node(&mut self, head: &Head<'_>) -> Result<Turn, FollowError> {
         let (node, verified, follows) = (head.node, self.writer.verified().tip().id(), self.mirror.options.follow);
         self.writer.set_source(node.name());
         // If there is a further block, its link shows whether the chains are the same.
@@ -193,23 +217,16 @@ impl<'m> Follower<'m> {
         {
             return Err(self.other_chain(node));
         }
-        if !head.is_current {
-            return self.fetch(node, head.height).await;
-        }
-        let target = if follows {
-            head.height
-        } else {
-            *self.target.get_or_insert(head.height)
-        };
-        self.fetch(node, target).await?;
+        let goal = head.goal(follows);
+        let mut turn = self.fetch(node, goal).await?;
         let started = Instant::now();
-        loop {
+        while head.is_current && turn == Turn::Complete {
             let (verified, remaining) = (
                 self.writer.verified().height(),
                 ROUND_TIME.saturating_sub(started.elapsed()),
             );
-            if verified >= target && (!follows || remaining.is_zero()) {
-                return Ok(());
+            if verified >= goal && (!follows || remaining.is_zero()) {
+                break;
             } else if remaining.is_zero() {
                 return Err(FollowError::Verify(
                     node.name().to_owned(),
@@ -220,28 +237,37 @@ impl<'m> Follower<'m> {
             if verified < self.writer.tip() || node.await_block(verified, remaining).await {
                 let last = node.height(Consistency::Local).await?;
                 self.mirror.status(self.network).on_report(last, Instant::now());
-                self.fetch(node, last).await?;
+                turn = self.fetch(node, last).await?;
             }
         }
+        Ok(turn)
     }
 
     /// Fetches the blocks up to `last` and the newest certificate, and commits what is final.
-    async fn fetch(&mut self, node: &Node, last: Height) -> Result<(), FollowError> {
+    async fn fetch(&mut self, node: &Node, last: Height) -> Result<Turn, FollowError> {
+        let mut waited = Duration::ZERO;
         while self.writer.next() <= last {
             let heights = stream::iter(self.writer.next().get()..=last.get()).map(Height);
             let requests = heights.map(|height| async move { (height, node.block(height).await) });
             let mut blocks = requests.buffered(PIPELINE_BLOCKS);
-            while let Some((height, recorded)) = node.unless_stalled(blocks.next()).await?
+            while let asked_at = Instant::now()
+                && let Some((height, recorded)) = node.unless_stalled(blocks.next()).await?
                 && height == self.writer.next()
             {
+                waited = waited.saturating_add(asked_at.elapsed());
                 self.writer.push(recorded?).await?;
+                if waited >= TURN_TIME {
+                    node.avoid();
+                    return Ok(Turn::Expired);
+                }
             }
         }
         // No block carries the last certificate of an idle chain.
         if self.writer.verified().height() < self.writer.tip() {
             self.writer.certify(node.certificate(self.writer.tip()).await?).await?;
         }
-        Ok(self.writer.flush().await?)
+        self.writer.flush().await?;
+        Ok(Turn::Complete)
     }
 
     /// Copies up to the archive's end or its first gap. The last blocks may stay pending until a node continues them.
@@ -275,7 +301,7 @@ impl<'m> Follower<'m> {
     }
 
     /// Commits the blocks that were verified before a source ended or failed.
-    async fn flush_after(&mut self, copied: Result<(), FollowError>) -> Result<(), FollowError> {
+    async fn flush_after<T>(&mut self, copied: Result<T, FollowError>) -> Result<T, FollowError> {
         if !matches!(copied, Err(FollowError::Database(_))) {
             self.writer.flush().await?;
         }

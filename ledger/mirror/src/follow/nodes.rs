@@ -3,6 +3,7 @@
 //! Each node has its own client, because a client's failover would hide which node has pruned a block, is behind, or
 //! has sent false data.
 
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
@@ -28,14 +29,18 @@ use crate::verifier::invalid;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The next block may take twice as long as the last wait, up to this, because the link may only be slow.
 const MAX_BLOCK_TIMEOUT: Duration = Duration::from_secs(64);
-/// How long a quick survey waits for another node, once one is known to be current.
+/// How long a quick survey waits for another node, once enough are known to be current.
 const SURVEY_GRACE: Duration = Duration::from_millis(100);
-/// How long other nodes are preferred to one that has failed.
+/// How long other nodes are preferred to one that has failed, and how long a missing majority is not awaited again.
 const AVOID_TIME: Duration = Duration::from_secs(30);
 
 pub(super) struct Node {
     endpoint: Endpoint,
     client: Client,
+    /// Whether the verified membership has it as a voter. Any node could invent others.
+    is_voter: bool,
+    /// The height in its first linearizable report.
+    first_height: OnceLock<Height>,
     failed_at: Mutex<Option<Instant>>,
     block_timeout: Mutex<Duration>,
 }
@@ -48,11 +53,27 @@ pub(super) struct Head<'n> {
     pub(super) is_current: bool,
 }
 
+impl Head<'_> {
+    /// The height to reach. Unless the mirror `follows`, it does not rise, because the ledger may outrun the mirror.
+    pub(super) fn goal(&self, follows: bool) -> Height {
+        let first = self.node.first_height.get().filter(|_| !follows);
+        first.map_or(self.height, |first| self.height.min(*first))
+    }
+}
+
+/// Whether `condition` holds for at least half of the voters that have answered.
+pub(super) fn half_of_voters(heads: &[Head<'_>], condition: impl Fn(&Head<'_>) -> bool) -> bool {
+    let voters = || heads.iter().filter(|head| head.node.is_voter);
+    voters().filter(|head| condition(head)).count() >= voters().count().div_ceil(2).max(1)
+}
+
 #[derive(Default)]
 pub(super) struct Nodes {
     nodes: Vec<Node>,
     /// The current nodes according to one of them. They only add to the verified ones, which may be long gone.
     reported: Vec<Endpoint>,
+    /// When a survey last waited in vain for a majority. A firewall may let the mirror reach only one node.
+    lacked_majority_at: Mutex<Option<Instant>>,
 }
 
 impl Nodes {
@@ -112,26 +133,44 @@ impl Nodes {
                         ClientSettings::default(),
                     )?,
                     endpoint,
+                    is_voter: false,
+                    first_height: OnceLock::new(),
                     failed_at: Mutex::new(None),
                     block_timeout: Mutex::new(REQUEST_TIMEOUT),
                 });
             }
         }
+        for node in &mut self.nodes {
+            node.is_voter = verified.voters().any(|voter| Endpoint::from(voter) == node.endpoint);
+        }
         Ok(())
     }
 
-    /// Asks all nodes for their last block, so that no single one can hold the mirror back. Returns the best node
-    /// first. Fails if none answers.
+    /// Asks all nodes for their last block, and waits for a majority of the voters, so that a quick node with a
+    /// false height cannot hold the mirror back. Returns the best node first. Fails if none answers.
     pub(super) async fn survey(&self, waits_for_all: bool) -> Result<Vec<Head<'_>>, ReadError> {
         let mut asked = FuturesUnordered::from_iter(self.nodes.iter().map(Node::head));
         let (mut heads, mut tried, mut failure, mut limit) = (Vec::new(), Vec::new(), None, Duration::MAX);
+        let half = self.nodes.iter().filter(|node| node.is_voter).count() / 2;
+        let has_majority = |heads: &[Head<'_>]| {
+            heads
+                .iter()
+                .filter(|head| head.is_current && head.node.is_voter)
+                .count()
+                > half
+        };
+        let needs_majority = self
+            .lacked_majority_at
+            .lock()
+            .is_none_or(|at| at.elapsed() >= AVOID_TIME);
         while let Ok(Some(answer)) = timeout(limit, asked.next()).await {
             match answer {
                 Ok(head) => {
-                    if head.is_current && !waits_for_all {
+                    let suffices = head.is_current && !needs_majority;
+                    heads.push(head);
+                    if !waits_for_all && (suffices || has_majority(&heads)) {
                         limit = SURVEY_GRACE;
                     }
-                    heads.push(head);
                 }
                 Err(ReadError::Client(ClientError::Unreachable { tried: more })) => tried.extend(more),
                 Err(error @ ReadError::Client(ClientError::Refused { .. })) => failure = Some(error),
@@ -141,12 +180,24 @@ impl Nodes {
         if heads.is_empty() {
             return Err(failure.unwrap_or(ClientError::Unreachable { tried }.into()));
         }
+        if has_majority(&heads) {
+            *self.lacked_majority_at.lock() = None;
+        } else if needs_majority {
+            *self.lacked_majority_at.lock() = Some(Instant::now());
+        }
         heads.sort_by_cached_key(|head| {
             let failed_at = head.node.failed_at.lock().filter(|at| at.elapsed() < AVOID_TIME);
             let index = self.nodes.iter().position(|node| node.endpoint == head.node.endpoint);
             (!head.is_current, failed_at, std::cmp::Reverse(head.height), index)
         });
         Ok(heads)
+    }
+
+    /// Notes that `source` delivers. The mirror then has no reason to wait longer for a block of another node.
+    pub(super) fn on_delivery(&self, source: &Node) {
+        for other in self.nodes.iter().filter(|node| node.endpoint != source.endpoint) {
+            *other.block_timeout.lock() = REQUEST_TIMEOUT;
+        }
     }
 
     pub(super) async fn close(&self) {
@@ -165,6 +216,9 @@ impl Node {
 
     async fn head(&self) -> Result<Head<'_>, ReadError> {
         let (current, local) = tokio::join!(self.height(Consistency::Linearizable), self.height(Consistency::Local));
+        if let Ok(height) = current {
+            self.first_height.get_or_init(|| height);
+        }
         Ok(Head {
             node: self,
             is_current: current.is_ok(),

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use quipu_client::protocol::{Entry, ExtendedRequestBody, ExtendedResponseBody, Rejection, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, Endpoint};
@@ -56,6 +57,7 @@ pub(super) enum Proof {
 }
 
 type Edit = Box<dyn Fn(&mut ResponseBody) + Send>;
+type Intercept = Box<dyn Fn(&RequestBody) -> (Duration, Option<ResponseBody>) + Send>;
 
 /// The lies of a test's gateways, and what they have seen since the lies were set.
 #[derive(Default)]
@@ -64,6 +66,8 @@ pub(crate) struct Script {
     pub(super) proof: Proof,
     /// Changes the response to each read.
     pub(crate) edit: Option<Edit>,
+    /// Delays each read, and may answer it in place of the node.
+    pub(crate) intercept: Option<Intercept>,
     /// A concurrent write, which the node executes just before the next submission.
     pub(super) overtaking: Option<SignedTransaction>,
     /// Without repetitions.
@@ -187,7 +191,20 @@ impl RequestHandler for Gateway {
         if let (RequestBody::Prove { id, .. }, Proof::Of(other)) = (&mut request, proof) {
             *id = other;
         }
+        let intercepted = self
+            .script
+            .lock()
+            .unwrap()
+            .intercept
+            .as_ref()
+            .map(|intercept| intercept(&request));
         Box::pin(async move {
+            if let Some((delay, response)) = intercepted {
+                tokio::time::sleep(delay).await;
+                if let Some(response) = response {
+                    return response;
+                }
+            }
             let mut response = self.node.call(request.clone(), TIMEOUT).await.unwrap();
             match (&request, &mut response) {
                 (_, ResponseBody::Proof { .. }) if proof == Proof::Withheld => return ResponseBody::NotCertified,
