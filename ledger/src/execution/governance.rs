@@ -30,6 +30,7 @@ pub use self::upgrades::{UpgradeVerdict, may_be_upgrade};
 use crate::applications::policy::Policy;
 use crate::chain::membership::Membership;
 use crate::chain::operation::{Namespace, Operation};
+#[cfg(feature = "store")]
 pub(crate) use crate::chain::system::POLICY_PREFIX;
 pub use crate::chain::system::{SYSTEM_NAMESPACE, policy_key, system_namespace};
 
