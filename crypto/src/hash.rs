@@ -112,6 +112,8 @@ pub enum Context {
     ShardPoint,
     /// A batch of keys that moves between two shards.
     ShardBatch,
+    /// The message that a witness signs, stating that a block is in the chain that it follows.
+    WitnessCosignature,
 }
 
 impl Context {
@@ -203,6 +205,7 @@ impl Context {
             Self::Bucket => "quipu v1 bucket",
             Self::ShardPoint => "quipu v1 shard point",
             Self::ShardBatch => "quipu v1 shard batch",
+            Self::WitnessCosignature => "quipu v1 witness cosignature",
         }
     }
 }

@@ -8,6 +8,7 @@ use std::fmt;
 
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::KeyError;
+use quipu_ledger::witness::WitnessPolicyError;
 
 /// The maximum number of characters of a value that a message quotes.
 const MAX_QUOTED_CHARS: usize = 48;
@@ -225,6 +226,9 @@ pub enum GenesisProblem {
     /// A signature does not verify under its organisation's key.
     #[error("does not verify under this organisation's key; its administrator must sign again")]
     WrongSignature,
+    /// A witness policy breaks one of its rules.
+    #[error(transparent)]
+    WitnessPolicy(WitnessPolicyError),
 }
 
 impl GenesisProblem {
@@ -253,6 +257,7 @@ impl GenesisProblem {
             Self::Unsigned => "unsigned",
             Self::Stale { .. } => "stale_signature",
             Self::WrongSignature => "wrong_signature",
+            Self::WitnessPolicy(_) => "witness_policy",
         }
     }
 }

@@ -73,6 +73,7 @@
 //! | [`party_files`] | The public files of nodes and organisations |
 //! | [`ceremony`] | Assembling, signing, merging and checking a genesis |
 //! | [`development`] | The genesis of a development network |
+//! | [`witness_policy`] | The file in which a verifier lists its witnesses |
 //! | [`diagnostic`] | Diagnostics with a location and a suggested fix |
 //! | [`text`] | Text forms of times, grants, addresses and names |
 //! | [`file`](mod@file) | Size-limited reads and atomic writes |
@@ -92,6 +93,7 @@ mod parse;
 pub mod party_files;
 pub mod text;
 mod validate;
+pub mod witness_policy;
 mod writer;
 
 pub use diagnostic::{GenesisDiagnostic, GenesisDiagnostics, GenesisProblem, TomlLocation};

@@ -6,6 +6,7 @@
 use std::fmt::{Display, Write};
 
 use quipu_ledger::membership::{Member, Node, NodeRole, Parameters};
+use quipu_ledger::witness::WitnessPolicy;
 use toml::Value;
 
 use crate::document::GenesisDocument;
@@ -177,5 +178,20 @@ pub(crate) fn format_organisation(file: &OrganisationFile) -> String {
 pub(crate) fn format_node(file: &NodeFile) -> String {
     let mut writer = TomlWriter::new(NODE_HEADER, PARTY_FORMAT);
     writer.node_identity(file);
+    writer.0
+}
+
+/// Formats a witness policy.
+pub(crate) fn format_witness_policy(policy: &WitnessPolicy) -> String {
+    let (network, threshold) = (policy.network(), policy.threshold());
+    let mut writer = TomlWriter(format!("network = \"{network}\"\nthreshold = {threshold}\n"));
+    for witness in policy.witnesses() {
+        writer.array_table("witness");
+        writer.string("name", &witness.name);
+        writer.string("key", witness.key);
+        if let Some(address) = &witness.address {
+            writer.string("address", address);
+        }
+    }
     writer.0
 }

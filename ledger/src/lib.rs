@@ -67,6 +67,7 @@
 //! | `proofs` | [`receipt`] | Proof of a transaction and its outcome, verified with only the genesis |
 //! | | [`journal`], [`proof`] | The authenticated log of state changes, and the state proofs that are built on it |
 //! | | [`evidence`] | Proof that a node misbehaved, also verified with only the genesis |
+//! | | [`witness`] | Cosignatures of outside witnesses, and the policy that a verifier checks them against |
 //! | `applications` | [`policy`], [`asset`] | Namespace policies and assets |
 //! | | [`link`], [`intent`], [`step`] | Light clients of other ledgers, atomic transactions across them, and their transactions |
 //! | | [`shard`] | Namespaces that are spread over linked ledgers, and the moves of their buckets |
@@ -150,7 +151,7 @@ pub use crate::copies::export;
 pub use crate::copies::{backup, snapshot, transfer, verify};
 pub use crate::encoding::{codec, display, limits};
 pub use crate::execution::{execute, governance, recorded};
-pub use crate::proofs::{evidence, journal, proof, receipt};
+pub use crate::proofs::{evidence, journal, proof, receipt, witness};
 pub use crate::storage::{atomic_file, sync};
 #[cfg(feature = "store")]
 pub use crate::storage::{prover, store};

@@ -1,6 +1,7 @@
-//! What an outsider verifies with only the genesis: receipts, state proofs and evidence of misbehaviour.
+//! What an outsider verifies offline: receipts, state proofs, evidence of misbehaviour and cosignatures.
 
 pub mod evidence;
 pub mod journal;
 pub mod proof;
 pub mod receipt;
+pub mod witness;

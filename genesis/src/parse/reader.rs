@@ -92,6 +92,19 @@ impl<'a> TableReader<'a> {
         }
     }
 
+    /// Like [`Self::string`], for a field that may be omitted.
+    pub(crate) fn optional_string<T>(
+        &mut self,
+        field: &'static str,
+        read: impl FnOnce(&str) -> Result<T, GenesisProblem>,
+    ) -> Option<T> {
+        if self.table.contains_key(field) {
+            return self.string(field, "", read);
+        }
+        self.known_fields.push(field);
+        None
+    }
+
     /// Reads a string, integer or date field and parses its text form with `read`.
     pub(crate) fn string_or_scalar<T>(
         &mut self,

@@ -22,7 +22,7 @@ pub use backfill::Backfill;
 pub use certified_tip::CertifiedTip;
 pub use chunk::Chunk;
 pub use download::{NextFetch, SnapshotDownload};
-pub use header_batch::HeaderBatchError;
+pub use header_batch::{ChainExtension, HeaderBatchError};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 pub use restore::RestoreOutcome;

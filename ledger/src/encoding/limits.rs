@@ -125,6 +125,13 @@ pub const RULE_BASE_STEPS: u64 = 1_000;
 /// The further steps for each byte of the transaction's keys and put values.
 pub const RULE_STEPS_PER_BYTE: u64 = 4;
 
+/// The maximum number of witnesses in a policy, and of entries in a file of cosignatures.
+pub const MAX_WITNESSES: usize = 32;
+/// The maximum size of a file of cosignatures in bytes.
+pub const MAX_COSIGNATURES_BYTES: usize = 4096;
+
+// Cosignatures take up to 76 bytes before the entries, and up to 106 for each entry.
+const _: () = assert!(76 + 106 * MAX_WITNESSES <= MAX_COSIGNATURES_BYTES);
 // A request has its rule list twice, and needs room for its approvals.
 const _: () = assert!(4 * MAX_RULE_LIST_BYTES <= MAX_TRANSACTION_BYTES);
 // A move also has a proof and its shard record twice. The two records together are smaller than the largest proof.

@@ -64,6 +64,18 @@ pub(crate) struct VerifiedHeaderBatch {
     pub(super) decoded: VerifiedHeaders,
 }
 
+/// The verified headers by which a [`HeaderBatch`] extends a chain.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ChainExtension {
+    /// The chain tip after the last header.
+    pub tip: ChainTip,
+    /// The headers, in ascending order of height. Exactly the membership blocks have a body.
+    pub links: Vec<(Height, Hash, HeaderLink)>,
+    /// The commit certificate of the last header.
+    pub certificate: Certificate,
+}
+
 impl Store {
     /// Reads a batch of headers from `first` up to a certified block. Returns `None` if no block within
     /// [`MAX_HEADER_BATCH`] headers has a certificate.
@@ -127,6 +139,21 @@ impl Store {
 }
 
 impl HeaderBatch {
+    /// Verifies the batch as state sync does, for a caller that stores the headers itself, such as a witness.
+    ///
+    /// `stored` provides the chain up to `tip`. It is read only for the certificates in membership blocks, which may
+    /// name any earlier block. Time and memory depend on the batch, not on the length of the chain.
+    ///
+    /// # Errors
+    /// If the batch does not start right after `tip`, breaks a rule of the chain, or is not certified.
+    pub fn verify_extension(self, tip: &ChainTip, stored: &dyn Ancestors) -> Result<ChainExtension, HeaderBatchError> {
+        self.verify(tip, stored).map(|verified| ChainExtension {
+            tip: verified.tip,
+            links: verified.links,
+            certificate: verified.certificate,
+        })
+    }
+
     /// Verifies that the batch extends `tip` and is certified. `stored` provides the chain up to `tip`.
     pub(crate) fn verify(
         self,
