@@ -38,7 +38,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 if "__path__" in globals():  # installed as quipu/__init__.py
     from quipu import verify
@@ -129,6 +129,10 @@ class Failed(Error):
 
 class NotSent(Error):
     """`Client.submit_many` gave up before it reached this transaction. It is safe to submit it again."""
+
+
+class SigningFailed(Error):
+    """The callback of a `Signer` has raised an error, which is the `__cause__`, or returned an invalid signature."""
 
 
 class Unsettled(Error):
@@ -237,7 +241,7 @@ def _checked_path(path: Any, what: str) -> Any:
 def _checked_signer(key: Any) -> Any:
     # Not `isinstance`: the key may be an adapter for a hardware module.
     if not hasattr(key, "public_key"):
-        raise _wrong_type("a signing key", "the result of read_key(FILE) or generate_key()", key)
+        raise _wrong_type("a signing key", "the result of read_key(FILE) or generate_key(), or a Signer", key)
     return key
 
 
@@ -259,6 +263,39 @@ def _from_hex(digits: str, what: str) -> bytes:
 # --- Keys -----------------------------------------------------------------------------------------------------------
 
 
+class Signer:
+    """An Ed25519 key that something else holds, such as a cloud KMS or an HSM. Pass it wherever a key signs.
+
+    `public_key` is 64 hex digits or 32 bytes. `sign` gets a 32-byte message, and returns its plain Ed25519 signature
+    (not Ed25519ph). Several threads may call it at once. The client sets no time limit, so the callback must."""
+
+    def __init__(self, public_key: str | bytes, sign: Callable[[bytes], bytes]) -> None:
+        what = "a signer's public key"
+        key = _from_hex(public_key, what) if isinstance(public_key, str) else as_bytes(public_key, what)
+        if len(key) != 32 or not verify.is_sound_key(key):
+            raise InvalidValue(f"{what} must be an Ed25519 key of 32 bytes; of a DER key, pass the last 32 bytes")
+        if not callable(sign):
+            raise _wrong_type("sign", "a function from a message to its signature", sign)
+        self._key, self._sign = key, sign
+
+    def public_key(self) -> Ed25519PublicKey:
+        return Ed25519PublicKey.from_public_bytes(self._key)
+
+    def sign(self, data: bytes) -> bytes:
+        """Calls the callback, and verifies its signature."""
+        name = f"the signer of key {self._key.hex()}"
+        try:
+            answer = self._sign(data)
+        except Exception as error:
+            raise SigningFailed(f"{name} failed: {error!r}") from error
+        if not isinstance(answer, bytes | bytearray | memoryview) or len(signature := bytes(answer)) != 64:
+            raise SigningFailed(f"{name} must return 64 bytes; decode base64 or hex, and do not use `async def`")
+        if not verify.verify(self._key, data, signature):
+            advice = "check that it uses this key, and plain Ed25519 without prehashing"
+            raise SigningFailed(f"{name} returned an invalid signature; {advice}")
+        return signature
+
+
 def generate_key():
     return Ed25519PrivateKey.generate()
 
@@ -266,6 +303,8 @@ def generate_key():
 def write_key(path, key):
     """A new file that only its owner can read, as `quipu key generate` makes one. For one under a passphrase, run
     `quipu key generate --encrypt`: what `cryptography` derives from a passphrase is soon guessed."""
+    if isinstance(key, Signer):
+        raise InvalidType("a Signer has no private key to write")
     plain = serialization.NoEncryption()
     pem = _checked_signer(key).private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, plain)
     with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
@@ -837,7 +876,11 @@ class Client:
                 raise InvalidType(f"transaction {index}: {error}") from None
         if batch:
             # Checks the key and the options, and fetches the network's id, once for all threads.
-            self.sign(delete("-"), memo=memo, lifetime=LIFETIME if lifetime is None else lifetime)
+            if isinstance(self.key, Signer):  # it must sign nothing that the caller has not asked for
+                _checked_seconds(lifetime, "lifetime")
+                sign(self.network_id(), generate_key(), delete("-"), memo=memo, expires_at=0)
+            else:
+                self.sign(delete("-"), memo=memo, lifetime=LIFETIME if lifetime is None else lifetime)
             self._read_expiry_basis()
             self._may_read([], is_blind=wait == "none")
         return _Pipeline(batch, {"memo": memo, "lifetime": lifetime, "wait": _checked_wait(wait)}).run(self, window)
@@ -1209,7 +1252,8 @@ class _Pipeline:
                     worker.result()
             finally:
                 self.is_stopped = True  # after Ctrl-C, start no further transaction
-        not_sent = NotSent(f"not sent, because {_GIVE_UP_AFTER} transactions in a row timed out; check the network")
+        cause = f"{_GIVE_UP_AFTER} transactions in a row timed out or could not be signed"
+        not_sent = NotSent(f"not sent, because {cause}; see their errors")
         return [not_sent if outcome is None else outcome for outcome in self.outcomes]
 
     def work(self, client: Client) -> None:
@@ -1227,7 +1271,8 @@ class _Pipeline:
                 outcome.__cause__ = error
             with self.lock:
                 self.outcomes[index] = outcome
-                self.timeouts = self.timeouts + 1 if isinstance(outcome, Unreachable | Busy | Unsettled) else 0
+                is_outage = isinstance(outcome, Unreachable | Busy | Unsettled | SigningFailed)
+                self.timeouts = self.timeouts + 1 if is_outage else 0
                 self.is_stopped |= self.timeouts >= _GIVE_UP_AFTER
 
 

@@ -75,6 +75,29 @@ class Sharded(unittest.TestCase):
             self.assertEqual(_ring.decode_buckets(ring["first"]), buckets)
             self.assertEqual(_ring.encode_buckets(buckets), ring["first"])
 
+    def test_a_signer_signs_batches_and_intents(self) -> None:
+        key, messages, failing = quipu.read_key(DIR / "net/client.key"), [], set()
+
+        def sign(message: bytes) -> bytes:
+            messages.append(message.hex())
+            if len(messages) in failing:
+                raise ConnectionError("throttled")
+            return key.sign(message)
+
+        remote = quipu.Client(NODE, key=quipu.Signer(quipu.public_key(key), sign), genesis=DIR / "net/shard1")
+        router = Shards(remote)
+        keys = spread(router, "py/signer/")
+        # Call 1 is for the first intent, 2 for the second, 3 locks one shard, and 4 is to lock the other.
+        failing.update([1, 4])
+        self.assertRaises(quipu.SigningFailed, router.apply, [quipu.put(name, "lost") for name in keys])
+        self.assertEqual(values(router, keys), [None, None])
+        self.assertIsNotNone(router.apply([quipu.put(name, "kept") for name in keys]).intent)
+        self.assertEqual(values(router, keys), ["kept", "kept"])
+
+        before = len(messages)
+        outcomes = remote.submit_many([quipu.require(name, "absent", "land") for name in keys])
+        self.assertCountEqual(messages[before:], [outcome["id"] for outcome in outcomes])
+
     def test_bad_input_is_refused(self) -> None:
         router = Shards(client())
         self.assertRaisesRegex(quipu.InvalidValue, "1 to 1022 bytes", router.get, "k" * 1023)

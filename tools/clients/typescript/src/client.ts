@@ -6,8 +6,8 @@
 import { ed25519 } from "@noble/curves/ed25519.js";
 
 import { Backoff } from "./backoff.js";
-import { Wrong, fromHex, networkId, toHex } from "./encoding.js";
-import { type MembershipBlock, type Operation, hash, readGenesis, signTransaction } from "./ledger.js";
+import { Wrong, fromHex, joined, networkId, toHex } from "./encoding.js";
+import { type MembershipBlock, type Operation, encodeBody, hash, readGenesis } from "./ledger.js";
 import {
   checkedNamespace,
   checkedOperations,
@@ -33,6 +33,7 @@ import {
   requiresOf,
 } from "./rules.js";
 import { BadResponse, checkEventStream, checkShape, describeForeign, problemOf } from "./shapes.js";
+import { type Signer, SigningFailed, publicKeyOf, signWith } from "./signer.js";
 import {
   baseUrl,
   isTlsAlert,
@@ -105,6 +106,8 @@ export class Unsettled extends Error {
 export interface Options {
   /** The secret key that transactions are signed with: 32 bytes, from `readKey` or `generateKey`. */
   key?: Uint8Array;
+  /** Signs in place of `key`, if the secret key is outside this process. The client verifies each signature. */
+  signer?: Signer;
   /** The id that the network must have. Without it, the word of the first node is taken. */
   network?: string;
   /**
@@ -149,6 +152,7 @@ const LIFETIME_MS = 60_000;
 const KEEP_ALIVE_MS = 15_000;
 /** How long `sign` waits for a node to report the network's lifetime limit. */
 const PROBE_MS = 2_000;
+const NO_KEY = "to sign, a client needs a key: new Client(url, { key })";
 
 const pause = () => new Promise((done) => setTimeout(done, PAUSE));
 
@@ -196,6 +200,7 @@ export class Client {
   readonly [VERIFIER]: Verifier;
   readonly #nodes: string[];
   readonly #key: Uint8Array | undefined;
+  readonly #signer: Signer | undefined;
   readonly #headers: Record<string, string>;
   readonly #timeoutMs: number;
   #network: string | undefined;
@@ -211,7 +216,7 @@ export class Client {
   #reading = new ReadingNamespaces();
 
   /** Where one of several nodes does not answer, the next is asked. */
-  constructor(nodes: string | string[], { key, network, genesis, token, timeoutMs = 20_000 }: Options = {}) {
+  constructor(nodes: string | string[], { key, signer, network, genesis, token, timeoutMs = 20_000 }: Options = {}) {
     this.#nodes = [nodes].flat().map(baseUrl);
     if (this.#nodes.length === 0) throw new TypeError("a client needs the URL of a node, like http://127.0.0.1:27500");
     if (!(timeoutMs > 0 && timeoutMs <= 2 ** 30)) throw new RangeError("timeoutMs must be between 1 and 2 ** 30");
@@ -221,6 +226,10 @@ export class Client {
     }
     this.#timeoutMs = timeoutMs;
     this.#key = key;
+    if (signer !== undefined) {
+      if (key !== undefined) throw new TypeError("a client takes a key or a signer, not both");
+      [this.#signer, this.#sender] = [signer, publicKeyOf(signer)];
+    }
     const pinned = genesis === undefined ? undefined : networkOf(genesis);
     if (pinned && (network ?? pinned) !== pinned) {
       throw new RangeError(`the genesis is of network ${pinned}, not ${network}`);
@@ -239,19 +248,25 @@ export class Client {
 
   /** The public key that transactions are signed with, in hex. */
   get publicKey(): string | undefined {
-    return this.#key && toHex((this.#sender ??= ed25519.getPublicKey(this.#key)));
+    this.#sender ??= this.#key && ed25519.getPublicKey(this.#key);
+    return this.#sender && toHex(this.#sender);
+  }
+
+  /** The options with which another client signs as this one does. */
+  #credentials(): Options {
+    return { ...(this.#key && { key: this.#key }), ...(this.#signer && { signer: this.#signer }) };
   }
 
   /** A client for another network, with this one's key and timeout but not its token. It verifies if this one does. */
   forNetwork(nodes: string | string[], network: string): Client {
     const identity = this[VERIFIER].network ? { genesis: network } : { network };
-    return new Client(nodes, { ...(this.#key && { key: this.#key }), ...identity, timeoutMs: this.#timeoutMs });
+    return new Client(nodes, { ...this.#credentials(), ...identity, timeoutMs: this.#timeoutMs });
   }
 
   /** A copy that gives each node only one attempt, unless a transaction may have arrived. */
   impatient(): Client {
-    const [key, genesis, timeoutMs] = [this.#key, this[VERIFIER].network, this.#timeoutMs];
-    const copy = new Client(this.#nodes, { ...(key && { key }), ...(genesis && { genesis }), timeoutMs });
+    const [genesis, timeoutMs] = [this[VERIFIER].network, this.#timeoutMs];
+    const copy = new Client(this.#nodes, { ...this.#credentials(), ...(genesis && { genesis }), timeoutMs });
     Object.assign(copy.#headers, this.#headers);
     [copy.#network, copy.#isImpatient, copy.#reading] = [this.#network, true, this.#reading];
     return copy;
@@ -259,8 +274,14 @@ export class Client {
 
   /** The signature with which this client's member agrees to the intent that has this id. */
   signIntent(id: Uint8Array): Uint8Array {
-    if (this.#key === undefined) throw new Error("to sign, a client needs a key: new Client(url, { key })");
+    if (this.#signer) throw new Error("a signer is asynchronous; use: await client.signIntentAsync(id)");
+    if (this.#key === undefined) throw new Error(NO_KEY);
     return ed25519.sign(hash("intent signature", id), this.#key);
+  }
+
+  /** Like `signIntent`, and also works with a `signer`. */
+  async signIntentAsync(id: Uint8Array): Promise<Uint8Array> {
+    return this.#signer ? signWith(this.#signer, this.#sender!, hash("intent signature", id)) : this.signIntent(id);
   }
 
   /** Reads any route of the HTTP API, with the client's retries. */
@@ -323,20 +344,26 @@ export class Client {
     return null;
   }
 
-  async #sign(operations: Operation[], { memo = "", lifetimeMs }: Signing): Promise<Uint8Array> {
+  async #sign(operations: Operation[], options: Signing): Promise<Uint8Array> {
+    const body = await this.#unsigned(operations, options);
+    const id = hash("transaction", body);
+    return joined(body, this.#signer ? await signWith(this.#signer, this.#sender!, id) : ed25519.sign(id, this.#key!));
+  }
+
+  async #unsigned(operations: Operation[], { memo = "", lifetimeMs }: Signing): Promise<Uint8Array> {
     checkLifetime(lifetimeMs);
-    if (this.#key === undefined) throw new Error("to sign, a client needs a key: new Client(url, { key })");
+    if (this.publicKey === undefined) throw new Error(NO_KEY);
     this.#network ??= (await this.network()).network;
     const body = {
       version: 1,
       network: networkId(this.#network),
-      sender: (this.#sender ??= ed25519.getPublicKey(this.#key)),
+      sender: this.#sender!,
       nonce: crypto.getRandomValues(new Uint8Array(16)),
       expires_at: BigInt(this.#now() + Math.floor(lifetimeMs ?? this.#lifetimeMs ?? LIFETIME_MS)),
       operations,
       memo: toBytes(memo, "a memo"),
     };
-    return signTransaction(body, this.#key);
+    return encodeBody(body);
   }
 
   /**
@@ -350,7 +377,7 @@ export class Client {
     let undeclared: { error: Failed; content: string } | undefined;
     for (let backoff = new Backoff(options.lockTimeoutMs ?? PATIENCE), declarations = 1; ;) {
       if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
-      if (this.#key !== undefined) this.#network ??= (await this.network()).network;
+      if (this.#key ?? this.#signer) this.#network ??= (await this.network()).network;
       // A caller that does not wait would never learn of new rules from a failure.
       const declared = await this[WITH_READS](several, options.wait === "none");
       // Some keys cannot be declared, such as an empty one.
@@ -435,8 +462,9 @@ export class Client {
     const batch = copyBatch(transactions);
     checkedWindow(window);
     // Checks the key and the options, and fetches the network's id, once for all transactions.
-    if (batch.length > 0) await this.#sign([["delete", { namespace: "default", key: toBytes("-") }]], options);
-    const isTimeout = (error: unknown) => error instanceof Unsettled || isPassing(error);
+    if (batch.length > 0) await this.#unsigned([["delete", { namespace: "default", key: toBytes("-") }]], options);
+    const isTimeout = (error: unknown) =>
+      error instanceof Unsettled || error instanceof SigningFailed || isPassing(error);
     return pipeline(batch, window, (operations) => this.submit(operations, options), isTimeout);
   }
 

@@ -14,6 +14,7 @@ import { readGovernance } from "./policies.js";
 import { StateProof } from "./proof.js";
 import type { Data, RefusingRule, Result } from "./responses.js";
 import { describeRule } from "./rules.js";
+import { SigningFailed } from "./signer.js";
 import type { Decision, Status } from "./steps.js";
 import { DecisionRecord, Intent, LinkRecord, SignedIntent, StatusRecord, Step } from "./steps.js";
 
@@ -96,20 +97,16 @@ export class IntentRun {
     const parties = await Promise.all(legs.map(async (leg) => ({ ...leg, locks: await lockKeys(leg) })));
     // All clients prepare in this order, so of two intents on the same keys one gets every lock.
     parties.sort((a, b) => (a.network < b.network ? -1 : 1));
-    const run = new IntentRun(parties, memo);
+    const memoBytes = toBytes(memo, "a memo");
+    const run = new IntentRun(parties, await signIntent(parties), memoBytes);
     // A ledger that is silent or not linked would only leave the keys of the others locked.
     await Promise.all(parties.slice(1).flatMap((other) => [readLink(run.home, other), readLink(other, run.home)]));
     return run;
   }
 
-  private constructor(parties: Party[], memo: Data) {
-    [this.#parties, this.home, this.#memo] = [parties, parties[0]!, toBytes(memo, "a memo")];
-    const intent = buildIntent(parties);
-    const id = hash("intent", Intent.write(intent));
-    const signers = [...new Map(parties.map(({ client }) => [client.publicKey!, client]))];
-    const signatures = signers.map(([key, client]) => ({ key: fromHex(key), signature: client.signIntent(id) }));
-    this.#signed = { intent, signatures: signatures.sort((a, b) => compare(a.key, b.key)) };
-    this.id = toHex(id);
+  private constructor(parties: Party[], signed: SignedIntent, memo: Uint8Array) {
+    [this.#parties, this.home, this.#signed, this.#memo] = [parties, parties[0]!, signed, memo];
+    this.id = toHex(hash("intent", Intent.write(signed.intent)));
   }
 
   /** Carries the intent to its end. Resolves to the transaction that recorded the commit on the home ledger. */
@@ -130,8 +127,8 @@ export class IntentRun {
         if (!this.#mayHaveArrived) throw error;
         const isOutdated = error instanceof Failed && !PERMANENT.includes(error.detail ?? "");
         this.#isExpired ||= error instanceof Failed && error.detail === "intent_expired";
-        const isTemporary = isOutdated || error instanceof Unsettled || isPassing(error);
-        if (!(isTemporary && (await backoff.wait()))) throw new InDoubt(this.id, error);
+        const isTemporary = error instanceof Unsettled || error instanceof SigningFailed || isPassing(error);
+        if (!((isTemporary || isOutdated) && (await backoff.wait()))) throw new InDoubt(this.id, error);
       }
     }
     if (result instanceof Aborted) throw result;
@@ -264,6 +261,17 @@ export class IntentRun {
     }
     return StateProof.write({ ...proof, steps: [], certified: { ...proof.certified, roll: null } });
   }
+}
+
+/** Builds the intent, and asks each distinct key once for its signature. */
+async function signIntent(parties: Party[]): Promise<SignedIntent> {
+  const intent = buildIntent(parties);
+  const id = hash("intent", Intent.write(intent));
+  const signatures = [];
+  for (const [key, client] of new Map(parties.map(({ client }) => [client.publicKey!, client]))) {
+    signatures.push({ key: fromHex(key), signature: await client.signIntentAsync(id) });
+  }
+  return { intent, signatures: signatures.sort((a, b) => compare(a.key, b.key)) };
 }
 
 /** Like `Promise.all`, but leaves nothing running after an error. */

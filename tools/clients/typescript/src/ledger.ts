@@ -105,7 +105,7 @@ export function verify(key: Uint8Array, message: Uint8Array, signature: Uint8Arr
 }
 
 /** Section 7: a canonical point of the prime-order group other than the neutral one. */
-function isSoundKey(key: Uint8Array): boolean {
+export function isSoundKey(key: Uint8Array): boolean {
   try {
     const point = ed25519.Point.fromBytes(key, false);
     return !point.is0() && point.isTorsionFree();
@@ -179,10 +179,16 @@ export interface Transaction {
 
 const LONGEST_TRANSACTION = 262_144;
 
-/** The bytes of a signed transaction: the body and the signature over its id. */
-export function signTransaction(body: TransactionBody, secret: Uint8Array): Uint8Array {
+/** The bytes of a transaction without its signature. */
+export function encodeBody(body: TransactionBody): Uint8Array {
   const bytes = TransactionBody.write(body);
   decode(TransactionBody, bytes, LONGEST_TRANSACTION - 64); // a node would refuse what is beyond the limits
+  return bytes;
+}
+
+/** The bytes of a signed transaction: the body and the signature over its id. */
+export function signTransaction(body: TransactionBody, secret: Uint8Array): Uint8Array {
+  const bytes = encodeBody(body);
   return joined(bytes, ed25519.sign(hash("transaction", bytes), secret));
 }
 

@@ -22,7 +22,8 @@ export async function pipeline<T, R>(
   submit: (item: T) => Promise<R>,
   isTimeout: (error: unknown) => boolean,
 ): Promise<(R | Error)[]> {
-  const notSent = new NotSent(`not sent, because ${GIVE_UP_AFTER} transactions in a row timed out; check the network`);
+  const cause = `${GIVE_UP_AFTER} transactions in a row timed out or could not be signed`;
+  const notSent = new NotSent(`not sent, because ${cause}; see their errors`);
   const outcomes = items.map((): R | Error => notSent);
   // All workers share this iterator, so each item is taken once.
   const queue = items.entries();

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import test from "node:test";
 import { setTimeout } from "node:timers/promises";
 
+import { ed25519 } from "@noble/curves/ed25519.js";
 import * as quipu from "quipu-client";
 
 import { Backoff } from "../dist/backoff.js";
@@ -62,6 +63,26 @@ test("buckets and rings agree with the ledger", live, () => {
     const buckets = owners.flatMap((owner, bucket) => (owner === ledgers[0] ? [bucket] : []));
     assert.deepEqual([decodeBuckets(first), encodeBuckets(buckets)], [buckets, first]);
   }
+});
+
+test("a signer signs batches and intents", live, async () => {
+  const [key, messages] = [quipu.readKey(read("client.key")), []];
+  async function sign(message) {
+    // Call 1 is for the first intent, 2 for the second, 3 locks one shard, and 4 is to lock the other.
+    if ([1, 4].includes(messages.push(toHex(message)))) throw new TypeError("fetch failed");
+    return ed25519.sign(message, key);
+  }
+  const remote = client({ key: undefined, signer: { publicKey: quipu.publicKey(key), sign } });
+  const router = new Shards(remote);
+  const keys = await spread(router, "ts/signer/");
+  await assert.rejects(router.apply(putAll(keys, "lost")), quipu.SigningFailed);
+  assert.deepEqual(await values(router, keys), [undefined, undefined]);
+  assert.ok((await router.apply(putAll(keys, "kept"))).intent);
+  assert.deepEqual(await values(router, keys), ["kept", "kept"]);
+
+  const before = messages.length;
+  const outcomes = await remote.submitMany(keys.map((name) => require(name, "absent", "land")));
+  assert.deepEqual(messages.slice(before).sort(), outcomes.map(({ id }) => id).sort());
 });
 
 test("bad input is refused", live, async () => {

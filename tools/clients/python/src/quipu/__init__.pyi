@@ -8,7 +8,7 @@ import urllib.request
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from typing import IO, Any, Literal, NamedTuple, TypeAlias, TypeVar, type_check_only
 
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from . import verify as verify
 from .responses import Change, Condition, Entry, Event, Network, RefusingRule, Result, TransactionRecord, Value, Version
@@ -55,6 +55,7 @@ class Failed(Error):
     def __init__(self, result: Result, operations: Iterable[_Operation] = ()) -> None: ...
 
 class NotSent(Error): ...
+class SigningFailed(Error): ...
 
 class Unsettled(Error):
     signed: bytes
@@ -68,17 +69,22 @@ class CutOff(Unreachable, ConnectionError):
 class BadResponse(Error, ValueError): ...
 class TooLong(BadResponse): ...
 
+class Signer:
+    def __init__(self, public_key: _Data, sign: Callable[[bytes], _Bytes]) -> None: ...
+    def public_key(self) -> Ed25519PublicKey: ...
+    def sign(self, data: bytes) -> bytes: ...
+
 def generate_key() -> Ed25519PrivateKey: ...
 def write_key(path: _Path, key: Ed25519PrivateKey) -> None: ...
 def read_key(path: _Path, passphrase: _Data | None = None) -> Ed25519PrivateKey: ...
-def public_key(key: Ed25519PrivateKey) -> str: ...
-def public_bytes(key: Ed25519PrivateKey) -> bytes: ...
+def public_key(key: Ed25519PrivateKey | Signer) -> str: ...
+def public_bytes(key: Ed25519PrivateKey | Signer) -> bytes: ...
 def put(key: _Data, value: _Data, namespace: str = "default") -> _Operation: ...
 def delete(key: _Data, namespace: str = "default") -> _Operation: ...
 def require(key: _Data, condition: Condition, namespace: str = "default") -> _Operation: ...
 def sign(
     network: str,
-    key: Ed25519PrivateKey,
+    key: Ed25519PrivateKey | Signer,
     operations: _Operations,
     *,
     memo: _Data = b"",
@@ -150,7 +156,7 @@ def verify_scan_proof(
 
 class Client:
     nodes: list[str]
-    key: Ed25519PrivateKey | None
+    key: Ed25519PrivateKey | Any | None  # `Any` is a `Signer`; naming it would break callers that expect a private key
     id: str | None
     headers: dict[str, str]
     tls: ssl.SSLContext
@@ -162,7 +168,7 @@ class Client:
     def __init__(
         self,
         *nodes: str,
-        key: Ed25519PrivateKey | None = None,
+        key: Ed25519PrivateKey | Signer | None = None,
         network: str | None = None,
         token: str | None = None,
         ca: _Path | None = None,

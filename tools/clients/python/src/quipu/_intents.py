@@ -85,7 +85,7 @@ class IntentRun:
             except quipu.Error as error:
                 if not self._may_have_arrived:
                     raise
-                is_temporary = isinstance(error, quipu.Busy | quipu.Unreachable | quipu.Unsettled)
+                is_temporary = isinstance(error, quipu.Busy | quipu.Unreachable | quipu.Unsettled | quipu.SigningFailed)
                 is_outdated = isinstance(error, quipu.Failed) and error.detail not in _PERMANENT
                 self._is_expired |= isinstance(error, quipu.Failed) and error.detail == "intent_expired"
                 if not ((is_temporary or is_outdated) and backoff.wait()):
@@ -194,7 +194,8 @@ class IntentRun:
         with verify.about("a node would refuse this transaction"):
             verify.decode(verify.Intent, encoded)
         id = verify.H("intent", encoded)
-        signatures = {quipu.public_bytes(key): key.sign(verify.H("intent signature", id)) for key in keys.values()}
+        distinct = {quipu.public_bytes(key): key for key in keys.values()}
+        signatures = {public: key.sign(verify.H("intent signature", id)) for public, key in distinct.items()}
         self._signed = self._intent, sorted(signatures.items())
         self.id: str = id.hex()
         self._open_key = f"open/{self.home}/{self.id}"
