@@ -8,6 +8,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use base64ct::{Base64, Encoding as _};
 use ed25519_dalek::{Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -29,6 +30,9 @@ const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0
 const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
+
+/// The bytes that precede the 32-byte public key in SSH's encoding (RFC 8709, section 4).
+const SSH_PREFIX: &[u8] = b"\0\0\0\x0bssh-ed25519\0\0\0\x20";
 
 /// An error from generating, parsing or validating a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -188,6 +192,18 @@ impl PublicKey {
     #[must_use]
     pub fn from_spki_der(der: &[u8]) -> Option<Self> {
         der.strip_prefix(&SPKI_PREFIX)?.try_into().ok().map(Self)
+    }
+
+    /// Parses one line in OpenSSH's form, `ssh-ed25519 BASE64 [COMMENT]`. Returns `None` for any other text.
+    #[must_use]
+    pub fn from_openssh(line: &str) -> Option<Self> {
+        let mut words = line.split_ascii_whitespace();
+        if words.next()? != "ssh-ed25519" || line.trim().contains(['\n', '\r']) {
+            return None;
+        }
+        let mut buffer = [0; SSH_PREFIX.len() + KEY_LENGTH];
+        let blob = Base64::decode(words.next()?, &mut buffer).ok()?;
+        blob.strip_prefix(SSH_PREFIX)?.try_into().ok().map(Self)
     }
 }
 

@@ -114,17 +114,19 @@ pub enum KeyFileError {
     /// The file contains a private key in OpenSSH format, which is not supported.
     #[error(
         "{}: is a private key in OpenSSH format, and Quipu reads PKCS#8; create a separate key with \
-         `quipu key generate FILE` or `openssl genpkey -algorithm ed25519 -out FILE`",
+         `quipu key generate FILE` or `openssl genpkey -algorithm ed25519 -out FILE`, or load it with `ssh-add` and \
+         pass agent:FILE.pub",
         path.display()
     )]
     OpenSshPrivateKey {
         /// The path of the key file.
         path: PathBuf,
     },
-    /// The file contains a public key in OpenSSH format, which is not supported.
+    /// The file contains a public key in OpenSSH format, but a secret key is needed or it is not one Ed25519 key.
     #[error(
-        "{}: is a public key in OpenSSH format, and Quipu cannot sign with SSH keys; its owner should create a \
-         separate key with `quipu key generate FILE`, which prints the public key",
+        "{}: is a public key in OpenSSH format, and cannot be used here; Quipu takes a single ssh-ed25519 key (not \
+         ECDSA, RSA or FIDO), and signs with it only as agent:FILE; create a key with `ssh-keygen -t ed25519` or \
+         `quipu key generate FILE`",
         path.display()
     )]
     OpenSshPublicKey {
@@ -200,8 +202,8 @@ pub fn is_encrypted(path: &Path) -> Result<bool, KeyFileError> {
     read_private(path).map(|(_, encrypted)| encrypted)
 }
 
-/// Reads a public key file: PEM, DER or 64 hex digits, with any mode. Returns `None` if the file contains a secret key,
-/// which [`read`] opens.
+/// Reads a public key file: PEM, DER, OpenSSH or 64 hex digits, with any mode. Returns `None` if the file contains a
+/// secret key, which [`read`] opens.
 ///
 /// # Errors
 /// If the file cannot be read, or contains neither kind of key.
@@ -213,7 +215,7 @@ pub fn read_public(path: &Path) -> Result<Option<PublicKey>, KeyFileError> {
         KeyFileContent::Private { .. } => Ok(None),
         KeyFileContent::OtherAlgorithm => Err(KeyFileError::NotEd25519 { path }),
         KeyFileContent::OpenSshPrivate => Err(KeyFileError::OpenSshPrivateKey { path }),
-        KeyFileContent::OpenSshPublic => Err(KeyFileError::OpenSshPublicKey { path }),
+        KeyFileContent::OpenSshPublic(key) => key.map(Some).ok_or(KeyFileError::OpenSshPublicKey { path }),
         KeyFileContent::Unknown => Err(KeyFileError::NotAPublicKeyFile { path }),
     }
 }
@@ -287,7 +289,7 @@ fn read_private(path: &Path) -> Result<(Zeroizing<Vec<u8>>, bool), KeyFileError>
         KeyFileContent::Private { .. } => Err(KeyFileError::OpenToOthers { path, mode }),
         KeyFileContent::OtherAlgorithm => Err(KeyFileError::NotEd25519 { path }),
         KeyFileContent::OpenSshPrivate => Err(KeyFileError::OpenSshPrivateKey { path }),
-        KeyFileContent::OpenSshPublic => Err(KeyFileError::OpenSshPublicKey { path }),
+        KeyFileContent::OpenSshPublic(_) => Err(KeyFileError::OpenSshPublicKey { path }),
         KeyFileContent::Public(_) | KeyFileContent::Unknown => Err(KeyFileError::NotAKeyFile { path }),
     }
 }

@@ -32,6 +32,7 @@
 //! | [`key`] | Ed25519 secret and public keys |
 //! | [`key_file`] | Secret key files, plain or encrypted, and public key files |
 //! | [`signature`] | Signatures, with single and batch verification |
+//! | [`signer`] | The trait for keys outside the process |
 //! | [`merkle`] | RFC 6962 Merkle trees with inclusion and consistency proofs |
 //! | [`lthash`] | LtHash, a homomorphic hash of a set that changes |
 //! | [`multiset_checksum`] | A keyed, order-independent checksum for comparing two multisets |
@@ -52,6 +53,7 @@ pub mod merkle;
 pub mod multiset_checksum;
 pub mod random;
 pub mod signature;
+pub mod signer;
 
 #[doc(hidden)]
 pub use crate::compat::in_root::*;

@@ -11,6 +11,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{NetworkId, Slot, TimeMs};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::signature;
+use quipu_crypto::signer::{KeySigner, SignerError, sign_verified};
 use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::membership::{Membership, NamespaceRights, Organisation, Parameters};
 
@@ -48,6 +49,9 @@ pub enum SignError {
         /// The public key of the supplied signing key.
         given: PublicKey,
     },
+    /// The administrator's signer gave no valid signature.
+    #[error(transparent)]
+    Signer(SignerError),
 }
 
 /// An error from merging the signatures of two copies of a genesis.
@@ -139,6 +143,14 @@ pub fn approval_hash(network: &NetworkId) -> Hash {
 /// Fails if the genesis is invalid, has no such organisation, or lists another key for it. The document is then
 /// unchanged.
 pub fn sign(document: &mut GenesisDocument, organisation: &str, key: &SecretKey) -> Result<(), SignError> {
+    sign_with(document, organisation, key)
+}
+
+/// Like [`sign`], with any signer. Blocks until the signer answers.
+///
+/// # Errors
+/// Like [`sign`], and [`SignError::Signer`].
+pub fn sign_with(document: &mut GenesisDocument, organisation: &str, key: &dyn KeySigner) -> Result<(), SignError> {
     let network = document.validate()?.network_id();
     let organisations = &document.membership.organisations;
     let Some(entry) = organisations.iter().find(|listed| listed.name == organisation) else {
@@ -156,7 +168,7 @@ pub fn sign(document: &mut GenesisDocument, organisation: &str, key: &SecretKey)
             given,
         });
     }
-    let signature = key.sign(&approval_hash(&network));
+    let signature = sign_verified(key, &approval_hash(&network)).map_err(SignError::Signer)?;
     document
         .approvals
         .retain(|approval| approval.organisation != organisation);

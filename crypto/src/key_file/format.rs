@@ -24,8 +24,8 @@ pub(super) enum KeyFileContent {
     OtherAlgorithm,
     /// A private key as `ssh-keygen` writes it.
     OpenSshPrivate,
-    /// A public key as `ssh-keygen` writes it.
-    OpenSshPublic,
+    /// A public key as `ssh-keygen` writes it. `None` unless the file has exactly one `ssh-ed25519` key.
+    OpenSshPublic(Option<PublicKey>),
     /// No key.
     Unknown,
 }
@@ -97,8 +97,9 @@ fn parse_non_pem(bytes: &[u8], lines: &[&[u8]]) -> KeyFileContent {
     let mut key = [0; 32];
     match lines {
         [line] if hex::decode_to_slice(line, &mut key).is_ok() => KeyFileContent::Public(PublicKey::from_bytes(key)),
-        [first, ..] if SSH_PUBLIC_PREFIXES.iter().any(|prefix| first.starts_with(prefix)) => {
-            KeyFileContent::OpenSshPublic
+        [first, rest @ ..] if SSH_PUBLIC_PREFIXES.iter().any(|prefix| first.starts_with(prefix)) => {
+            let key = PublicKey::from_openssh(&String::from_utf8_lossy(first));
+            KeyFileContent::OpenSshPublic(key.filter(|_| rest.is_empty()))
         }
         _ => KeyFileContent::Unknown,
     }

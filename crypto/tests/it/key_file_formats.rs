@@ -120,6 +120,38 @@ fn openssh_keys_are_named_whatever_their_mode() {
     }
 }
 
+/// A key that `ssh-keygen` has written, and its last 32 bytes.
+const OPENSSH: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIKcbleuNotPq6UiDBcjrBqgTl6wCYHigxniCiGBc6cDc";
+const OPENSSH_HEX: &str = "a71b95eb8da2d3eae9488305c8eb06a81397ac026078a0c6788288605ce9c0dc";
+
+#[test]
+fn exactly_one_openssh_ed25519_key_is_a_public_key() {
+    let dir = tempfile::tempdir().unwrap();
+    for text in [OPENSSH.to_owned(), format!("\u{feff}{OPENSSH}\tZoë at home\r\n\n")] {
+        let path = write(&dir, text, 0o644);
+        assert_eq!(read_public(&path).unwrap().unwrap().to_string(), OPENSSH_HEX);
+        assert!(read(&path, None).unwrap_err().to_string().contains("agent:FILE"));
+    }
+    for text in [
+        format!("{OPENSSH}\n{OPENSSH}"),
+        format!("{OPENSSH}AAAA"),
+        format!("sk-{OPENSSH}"),
+    ] {
+        assert_eq!(PublicKey::from_openssh(&text), None);
+        let result = read_public(&write(&dir, text, 0o644));
+        assert!(matches!(result, Err(KeyFileError::OpenSshPublicKey { .. })));
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_changed_openssh_line_never_gives_the_same_key(index in 0..OPENSSH.len(), text in "\\S{0,3}") {
+        let mut line = OPENSSH.to_owned();
+        line.replace_range(index..=index, &text);
+        prop_assert_eq!(PublicKey::from_openssh(&line) == OPENSSH_HEX.parse().ok(), line == OPENSSH);
+    }
+}
+
 #[test]
 fn an_oversized_file_is_refused() {
     let dir = tempfile::tempdir().unwrap();

@@ -26,6 +26,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::signature::{self, Signature};
+use quipu_crypto::signer::{KeySigner, SignerError, sign_verified};
 use serde::{Deserialize, Serialize};
 
 pub use self::audit::{IntentAudit, IntentRecords, OpenIntent};
@@ -188,15 +189,23 @@ impl SignedIntent {
 
     /// Adds the signature of `key`. Returns false, and adds nothing, if no leg has that signer.
     pub fn sign(&mut self, key: &SecretKey) -> bool {
+        self.sign_with(key) == Ok(true)
+    }
+
+    /// Like [`Self::sign`], with any signer. Blocks until the signer answers.
+    ///
+    /// # Errors
+    /// If the signer gives no valid signature. The intent is then unchanged.
+    pub fn sign_with(&mut self, key: &dyn KeySigner) -> Result<bool, SignerError> {
         let signer = key.public();
         if !self.intent.signers().contains(&signer) {
-            return false;
+            return Ok(false);
         }
-        let signature = key.sign(&self.intent.id().signed_hash());
+        let signature = sign_verified(key, &self.intent.id().signed_hash())?;
         self.signatures.retain(|(other, _)| *other != signer);
         self.signatures.push((signer, signature));
         self.signatures.sort_by_key(|(signer, _)| *signer);
-        true
+        Ok(true)
     }
 
     /// The signers whose signature is absent or invalid.

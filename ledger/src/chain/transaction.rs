@@ -11,6 +11,7 @@ use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::merkle;
 use quipu_crypto::signature::{self, Signature, SignedHash};
+use quipu_crypto::signer::{KeySigner, SignerError, sign_verified};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -63,6 +64,17 @@ impl TransactionBody {
     }
 }
 
+/// Why [`SignedTransaction::sign_with`] failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SigningError {
+    /// The body or one of its fields exceeds a limit. The signer was not asked.
+    #[error(transparent)]
+    Invalid(#[from] DecodeError),
+    /// The signer gave no valid signature.
+    #[error(transparent)]
+    Signer(#[from] SignerError),
+}
+
 /// A well-formed transaction whose signature has not been verified. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedTransaction(Arc<TransactionInner>);
@@ -82,17 +94,30 @@ impl SignedTransaction {
     /// # Errors
     /// If the body or one of its fields exceeds a limit.
     pub fn sign(body: TransactionBody, key: &SecretKey) -> Result<Self, DecodeError> {
+        Self::sign_by(body, |hash| Ok(key.sign(hash)))
+    }
+
+    /// Like [`Self::sign`], with any signer. Blocks until the signer answers.
+    ///
+    /// # Errors
+    /// [`SigningError`].
+    pub fn sign_with(body: TransactionBody, key: &dyn KeySigner) -> Result<Self, SigningError> {
+        Self::sign_by(body, |hash| Ok(sign_verified(key, hash)?))
+    }
+
+    fn sign_by<E: From<DecodeError>>(
+        body: TransactionBody,
+        sign: impl FnOnce(&Hash) -> Result<Signature, E>,
+    ) -> Result<Self, E> {
         body.check_bounds()?;
         let mut bytes = codec::encode(&body);
-        let id = TransactionId(Hash::of(Context::Transaction, &[&bytes]));
-        let signature = key.sign(&id.0);
-        bytes.extend_from_slice(signature.as_bytes());
-        if bytes.len() > MAX_TRANSACTION_BYTES {
-            return Err(DecodeError::TooLong {
-                length: bytes.len(),
-                cap: MAX_TRANSACTION_BYTES,
-            });
+        let (length, cap) = (bytes.len().saturating_add(SIGNATURE_BYTES), MAX_TRANSACTION_BYTES);
+        if length > cap {
+            return Err(DecodeError::TooLong { length, cap }.into());
         }
+        let id = TransactionId(Hash::of(Context::Transaction, &[&bytes]));
+        let signature = sign(&id.0)?;
+        bytes.extend_from_slice(signature.as_bytes());
         Ok(Self(Arc::new(TransactionInner {
             id,
             leaf: leaf_of(&bytes),
