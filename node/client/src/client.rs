@@ -52,6 +52,7 @@ use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_crypto::signer::{KeySigner, SignerError};
 use quipu_ledger::block::Block;
 use quipu_ledger::membership;
 use quipu_ledger::transaction::SignedTransaction;
@@ -67,8 +68,8 @@ use self::retry::RetryState;
 use self::router::{RequestRouter, RoutingError, instant_after, return_to_leader_later};
 pub use self::seed_node::SeedNode;
 pub use self::verified::{FailureCheck, ProofError};
-pub(crate) use self::writer::wall_time;
 pub use self::writer::{Applied, WriteError, Writer};
+pub(crate) use self::writer::{run_signer, wall_time};
 use crate::protocol::{AnyRequestBody, CloseCode, Rejection, RequestBody, ResponseBody};
 use crate::transport::resolve::first_answer;
 use crate::transport::tls::TlsIdentity;
@@ -173,8 +174,26 @@ pub enum ClientError {
         detail: String,
     },
     /// The client is misconfigured: it has no endpoints, its key is unusable, or it has no node with the given slot.
+    /// [`Self::signer_error`] recognises the failure of a signer, which may be temporary.
     #[error("{0}")]
     Setup(String),
+}
+
+impl ClientError {
+    /// Marks a signer's error in [`Self::Setup`]. The enum is exhaustive and released, so it cannot get a variant.
+    const SIGNER_PREFIX: &str = "cannot connect: ";
+
+    fn of_signer(error: &SignerError) -> Self {
+        Self::Setup(format!("{}{error}", Self::SIGNER_PREFIX))
+    }
+
+    /// The cause, if the client's signer did not sign a handshake. The client stays usable, and connects once the
+    /// signer works again.
+    #[must_use]
+    pub fn signer_error(&self) -> Option<SignerError> {
+        let Self::Setup(message) = self else { return None };
+        SignerError::from_message(message.strip_prefix(Self::SIGNER_PREFIX)?)
+    }
 }
 
 /// A client for the nodes of one network. It is cheap to clone, and all clones share their connections.
@@ -185,6 +204,7 @@ pub struct Client(Arc<ClientInner>);
 
 #[derive(Debug)]
 struct ClientInner {
+    connection_key: Arc<dyn KeySigner>,
     /// Replaced when the client learns a later membership.
     router: RwLock<Arc<RequestRouter>>,
     /// `None` for a client with fixed endpoints. Locked while a later membership is being fetched and verified.
@@ -232,6 +252,19 @@ impl Client {
         Self::with_contacts(endpoints, &[], identity, settings)
     }
 
+    /// Like [`Self::new`], with any signer. It must sign each handshake within the connect timeout. Unless its key is
+    /// in memory, each connection has a thread of its own, so a slow signer does not block the caller's runtime.
+    ///
+    /// # Errors
+    /// Like [`Self::new`].
+    pub fn new_with(
+        endpoints: Vec<Endpoint>,
+        identity: Arc<dyn KeySigner>,
+        settings: ClientSettings,
+    ) -> Result<Self, ClientError> {
+        Self::with_contacts_and_signer(endpoints, &[], identity, settings)
+    }
+
     /// Like [`Self::new`], with address overrides: if one of `contacts` has the key of an endpoint, its address is
     /// tried before the endpoint's own.
     ///
@@ -241,6 +274,19 @@ impl Client {
         endpoints: Vec<Endpoint>,
         contacts: &[SeedNode],
         identity: &SecretKey,
+        settings: ClientSettings,
+    ) -> Result<Self, ClientError> {
+        Self::with_contacts_and_signer(endpoints, contacts, Arc::new(identity.clone()), settings)
+    }
+
+    /// Like [`Self::with_contacts`], with any signer; see [`Self::new_with`].
+    ///
+    /// # Errors
+    /// Like [`Self::new`].
+    pub fn with_contacts_and_signer(
+        endpoints: Vec<Endpoint>,
+        contacts: &[SeedNode],
+        identity: Arc<dyn KeySigner>,
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
         Self::build(
@@ -260,20 +306,39 @@ impl Client {
         identity: &SecretKey,
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
+        Self::for_network_with(network, Arc::new(identity.clone()), settings)
+    }
+
+    /// Like [`Self::for_network`], with any signer; see [`Self::new_with`].
+    ///
+    /// # Errors
+    /// Like [`Self::new`].
+    pub fn for_network_with(
+        network: KnownNetwork,
+        identity: Arc<dyn KeySigner>,
+        settings: ClientSettings,
+    ) -> Result<Self, ClientError> {
         Self::build(network.nodes(), Some(network), identity, settings)
+    }
+
+    /// The key with which the client connects. Transactions may be signed by other keys.
+    #[must_use]
+    pub fn connection_key(&self) -> Arc<dyn KeySigner> {
+        Arc::clone(&self.0.connection_key)
     }
 
     fn build(
         nodes: Vec<RemoteNode>,
         network: Option<KnownNetwork>,
-        identity: &SecretKey,
+        connection_key: Arc<dyn KeySigner>,
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
-        let key = identity.public();
-        let identity = TlsIdentity::new(identity)
+        let key = connection_key.public();
+        let identity = TlsIdentity::new_with(Arc::clone(&connection_key))
             .map_err(|error| ClientError::Setup(format!("the key cannot be used for TLS: {error}")))?;
         let router = RequestRouter::new(nodes, Arc::new(Dialler::new(settings, identity)), key)?;
         Ok(Self(Arc::new(ClientInner {
+            connection_key,
             router: RwLock::new(Arc::new(router)),
             network: network.map(tokio::sync::Mutex::new),
             key_rotation_error: Mutex::new(None),
@@ -512,7 +577,10 @@ impl Client {
         if let Some(reason) = &*self.0.key_rotation_error.lock() {
             attempts.explain_key_mismatches(reason);
         }
-        attempts.give_up(key)
+        match (attempts.give_up(key), self.router().dialler.connector.slow_signer()) {
+            (Err(ClientError::Unreachable { .. }), Some(error)) => Err(ClientError::of_signer(&error)),
+            (result, _) => result,
+        }
     }
 
     /// Asks the nodes that presented an unexpected key to prove a later membership. Returns whether `outdated` was

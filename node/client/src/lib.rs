@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | Connect | [`Client::for_network`], with a [`KnownNetwork`] and [`ClientSettings`] |
 //! | Sign and submit in one call | [`Client::writer`], [`Writer::apply`] |
+//! | Keep the key in an ssh-agent or a KMS | [`crypto::signer`], [`Client::writer_with`], the feature `ssh-agent` |
 //! | Sign now, submit later | [`ledger::transaction::SignedTransaction::sign`], [`Client::submit`] |
 //! | Wait until an outcome is certified, and verify it | [`Client::receipt`] |
 //! | Read a key, a block, a proof or a node's status | [`Client::call`], with a [`protocol::RequestBody`] |
@@ -87,8 +88,11 @@ pub mod linked;
 #[cfg(feature = "process-usage")]
 mod process_usage;
 pub mod protocol;
+#[cfg(feature = "ssh-agent")]
+mod ssh_agent;
 #[doc(hidden)]
 pub mod transport;
+pub mod witness;
 
 pub use quipu_crypto as crypto;
 pub use quipu_genesis as genesis;
@@ -99,3 +103,5 @@ pub use self::client::{
     ProofError, ReadError, ReadOptions, SeedNode, WriteError, Writer, rules,
 };
 pub use self::file_hash::file_hash;
+#[cfg(feature = "ssh-agent")]
+pub use self::ssh_agent::{AgentIdentity, AgentKey, SshAgent};

@@ -4,6 +4,7 @@
 
 pub mod close;
 pub mod connect;
+pub mod connector;
 pub mod frame;
 pub mod quic;
 pub mod resolve;

@@ -126,10 +126,10 @@ impl Nodes {
                 self.nodes.push(earlier.swap_remove(index));
             } else if self.nodes.iter().all(|node| node.endpoint != endpoint) {
                 self.nodes.push(Node {
-                    client: Client::with_contacts(
+                    client: Client::with_contacts_and_signer(
                         vec![endpoint.clone()],
                         contacts,
-                        &ledger.key,
+                        ledger.connection_key(),
                         ClientSettings::default(),
                     )?,
                     endpoint,

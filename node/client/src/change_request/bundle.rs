@@ -8,6 +8,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::Signature;
+use quipu_crypto::signer::{KeySigner, SignerError, sign_verified};
 use quipu_genesis::file;
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
@@ -77,21 +78,28 @@ impl RequestBundle {
 
     /// Signs every request with the administrator's `key`, replacing any earlier approval by `organisation`.
     pub fn approve(&mut self, organisation: &str, key: &SecretKey) {
-        let upgrade = self
-            .upgrade
-            .as_mut()
-            .map(|part| (part.request.hash(), &mut part.approvals));
-        let policy = self
-            .policy
-            .as_mut()
-            .map(|part| (part.request.hash(), &mut part.approvals));
-        let change = self
-            .change
-            .as_mut()
-            .map(|part| (part.request.hash(), &mut part.approvals));
-        for (hash, approvals) in [upgrade, policy, change].into_iter().flatten() {
+        let signatures = self.parts().map(|part| key.sign(&part.hash)).collect();
+        self.set_approvals(organisation, signatures);
+    }
+
+    /// Like [`Self::approve`], with any signer. Blocks until it has signed each request.
+    ///
+    /// # Errors
+    /// If the signer gives no valid signature for one of them. The bundle is then unchanged.
+    pub fn approve_with(&mut self, organisation: &str, key: &dyn KeySigner) -> Result<(), SignerError> {
+        let signatures: Result<_, _> = self.parts().map(|part| sign_verified(key, &part.hash)).collect();
+        self.set_approvals(organisation, signatures?);
+        Ok(())
+    }
+
+    /// `signatures` has one entry for each of [`Self::parts`].
+    fn set_approvals(&mut self, organisation: &str, signatures: Vec<Signature>) {
+        let upgrade = self.upgrade.as_mut().map(|part| &mut part.approvals);
+        let policy = self.policy.as_mut().map(|part| &mut part.approvals);
+        let change = self.change.as_mut().map(|part| &mut part.approvals);
+        for (approvals, signature) in [upgrade, policy, change].into_iter().flatten().zip(signatures) {
             approvals.retain(|(name, _)| name != organisation);
-            approvals.push((organisation.to_owned(), key.sign(&hash)));
+            approvals.push((organisation.to_owned(), signature));
             approvals.sort_by(|(left, _), (right, _)| left.cmp(right));
         }
     }

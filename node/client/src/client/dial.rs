@@ -1,9 +1,8 @@
 //! Connection setup for one node: name resolution, racing its addresses, and the QUIC handshake.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 
-use quinn::{ClientConfig, ConnectionError};
+use quinn::ConnectionError;
 use quipu_crypto::key::PublicKey;
 use tokio::time::timeout;
 
@@ -11,26 +10,25 @@ use super::connection::NodeConnection;
 use super::remote_node::AttemptError;
 use crate::ClientSettings;
 use crate::protocol::{CLIENT_ALPN, CLIENT_ALPN_2, CLIENT_ALPN_3, CloseCode};
-use crate::transport::connect::{OutgoingSockets, first_to_connect};
+use crate::transport::connect::first_to_connect;
+use crate::transport::connector::{Connector, HandshakeError};
 use crate::transport::quic;
 use crate::transport::quic::ConnectionTimeouts;
 use crate::transport::resolve::resolve;
-use crate::transport::tls::{SERVER_NAME, TlsIdentity};
+use crate::transport::tls::TlsIdentity;
 
 /// What a client needs to connect to any node: its key, its sockets and its timeouts.
 #[derive(Debug)]
 pub(crate) struct Dialler {
     pub(crate) settings: ClientSettings,
-    identity: TlsIdentity,
-    sockets: OutgoingSockets,
+    pub(super) connector: Connector,
 }
 
 impl Dialler {
     pub(crate) fn new(settings: ClientSettings, identity: TlsIdentity) -> Self {
         Self {
             settings,
-            identity,
-            sockets: OutgoingSockets::default(),
+            connector: Connector::new(identity),
         }
     }
 
@@ -42,10 +40,7 @@ impl Dialler {
         let limit = self.settings.connect_timeout;
         let timed_out = || AttemptError::Unreachable(format!("no connection within {limit:?}"));
         let addresses = resolve(names, limit).await.map_err(unreachable)?;
-        let handshake = |address| async move {
-            let result = timeout(limit, self.handshake(address, key)).await;
-            result.unwrap_or_else(|_| Err(timed_out()))
-        };
+        let handshake = |address| self.handshake(address, key);
         let connection = first_to_connect(addresses, handshake).await.map_err(|failures| {
             // Prefer an error that came from a node: it explains more than an unreachable address.
             let is_unreachable = |failure: &AttemptError| matches!(failure, AttemptError::Unreachable(_));
@@ -68,30 +63,26 @@ impl Dialler {
     }
 
     async fn handshake(&self, address: SocketAddr, key: PublicKey) -> Result<quinn::Connection, AttemptError> {
-        let tls = self
-            .identity
-            .client_offering(key, &[CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN]);
-        let (crypto, unexpected_key) = tls.map_err(unreachable)?;
-        let mut config = ClientConfig::new(Arc::new(crypto));
-        config.transport_config(Arc::new(quic::client_config(ConnectionTimeouts {
+        let transport = quic::client_config(ConnectionTimeouts {
             idle: self.settings.idle_timeout,
             keep_alive: Some(self.settings.keep_alive),
-        })));
-        let socket = self.sockets.socket_for(address);
-        let socket = socket.map_err(|error| unreachable(format!("no socket for {address}: {error}")))?;
-        let connecting = socket.connect_with(config, address, SERVER_NAME).map_err(unreachable)?;
-        connecting.await.map_err(|error| match unexpected_key.get() {
-            Some(key) => AttemptError::KeyMismatch(address, *key),
-            None => to_attempt_error(&error),
+        });
+        let (alpns, limit) = (
+            [CLIENT_ALPN_3, CLIENT_ALPN_2, CLIENT_ALPN],
+            self.settings.connect_timeout,
+        );
+        let result = self.connector.connect(address, key, &alpns, transport, limit).await;
+        result.map_err(|error| match error {
+            HandshakeError::Signer(error) => AttemptError::Signer(error),
+            HandshakeError::KeyMismatch(key) => AttemptError::KeyMismatch(address, key),
+            HandshakeError::Connection(error) => to_attempt_error(&error),
+            HandshakeError::TimedOut(_) | HandshakeError::Setup(_) => unreachable(error),
         })
     }
 
-    /// Closes the sockets, and waits up to the connect timeout for each to notify its peers.
+    /// Closes the sockets, and waits up to the connect timeout for them to notify their peers.
     pub(crate) async fn close(&self) {
-        for socket in self.sockets.take() {
-            socket.close(quinn::VarInt::from_u32(0), b"");
-            let _ = timeout(self.settings.connect_timeout, socket.wait_idle()).await;
-        }
+        self.connector.close(self.settings.connect_timeout).await;
     }
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use quipu_crypto::key::PublicKey;
+use quipu_crypto::signer::SignerError;
 use tokio::time::Instant;
 
 use super::connection::{NodeConnection, NodeConnectionError, OverloadPolicy};
@@ -37,6 +38,9 @@ pub(crate) enum AttemptError {
     /// The node could not be reached, or the connection was lost.
     #[error("{0}")]
     Unreachable(String),
+    /// The client's own signer did not sign the handshake.
+    #[error(transparent)]
+    Signer(SignerError),
 }
 
 /// A request that is encoded once for all its attempts.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quipu_crypto::id::TransactionId;
 use quipu_crypto::key::PublicKey;
+use quipu_crypto::signer::SignerError;
 
 use super::remote_node::AttemptError;
 use crate::protocol::{CloseCode, Rejection, ResponseBody, Unavailable};
@@ -31,6 +32,8 @@ enum NodeAttemptState {
     Protocol(String),
     /// The node rejected a transaction that another node may have accepted.
     Rejected(Box<Rejection>),
+    /// The client's own signer did not sign the handshake.
+    Signer(SignerError),
 }
 
 /// What to do after an attempt.
@@ -143,6 +146,7 @@ impl<'a> RetryState<'a> {
         let state = match failure {
             AttemptError::Closed(CloseCode::Stranger) => NodeAttemptState::UnknownClientKey,
             AttemptError::Protocol(detail) => NodeAttemptState::Protocol(detail),
+            AttemptError::Signer(error) => NodeAttemptState::Signer(error),
             AttemptError::Closed(_) => NodeAttemptState::Unavailable(failure.to_string()),
             AttemptError::KeyMismatch(..) => NodeAttemptState::KeyMismatch(failure.to_string()),
             AttemptError::TimedOut(_) | AttemptError::Unreachable(_) => {
@@ -199,7 +203,10 @@ impl<'a> RetryState<'a> {
         let has_refused = |state: &NodeAttemptState| {
             matches!(
                 state,
-                NodeAttemptState::UnknownClientKey | NodeAttemptState::Protocol(_) | NodeAttemptState::Rejected(_)
+                NodeAttemptState::UnknownClientKey
+                    | NodeAttemptState::Protocol(_)
+                    | NodeAttemptState::Rejected(_)
+                    | NodeAttemptState::Signer(_)
             )
         };
         let has_failed = |state: &NodeAttemptState| {
@@ -241,6 +248,9 @@ impl<'a> RetryState<'a> {
             return Ok(last);
         }
         for (node, state) in &self.nodes {
+            if let NodeAttemptState::Signer(error) = state {
+                return Err(ClientError::of_signer(error));
+            }
             if let NodeAttemptState::Protocol(detail) = state {
                 return Err(ClientError::Protocol {
                     node: node.name.clone(),
@@ -270,6 +280,7 @@ impl<'a> RetryState<'a> {
                 NodeAttemptState::UnknownClientKey => CloseCode::Stranger.meaning().to_owned(),
                 NodeAttemptState::Protocol(detail) => format!("protocol error: {detail}"),
                 NodeAttemptState::Rejected(rejection) => rejection.to_string(),
+                NodeAttemptState::Signer(error) => error.to_string(),
             };
             format!("{} ({}): {what}", node.name, node.address)
         };

@@ -1,15 +1,17 @@
 //! Signs and submits operations in one call, explains refusals, and recognises a payment that was already made.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
+use quipu_crypto::signer::{KeySigner, SignerError, SignerErrorKind};
 use quipu_ledger::asset::{AccountStatus, AssetAction, Instruction, InstructionId, instructions_in};
 use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::policy::{Detail, Name, Owner};
 use quipu_ledger::result::{Outcome, Reason};
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use quipu_ledger::transaction::{SignedTransaction, SigningError, TRANSACTION_VERSION, TransactionBody};
 
 use super::expiry::LIFETIME_MS;
 use super::rules::{MAX_ATTEMPTS, RuleRefusal, RulesError};
@@ -24,7 +26,7 @@ const ISSUER_GUARD: u32 = 3;
 #[derive(Clone, Debug)]
 pub struct Writer {
     client: Client,
-    key: SecretKey,
+    key: Arc<dyn KeySigner>,
     network: NetworkId,
     timeout: Duration,
     memo: Vec<u8>,
@@ -92,6 +94,27 @@ pub enum WriteError {
     /// The keys that the rules read cannot be declared. This call changed nothing.
     #[error(transparent)]
     Rules(RulesError),
+    /// The signer gave no valid signature. This call changed nothing.
+    #[error(transparent)]
+    Signer(SignerError),
+}
+
+/// Calls `sign` with `key`: directly if the key is in memory, and otherwise on a thread that may block.
+pub(crate) async fn run_signer<T: Send + 'static>(
+    key: &Arc<dyn KeySigner>,
+    sign: impl FnOnce(&dyn KeySigner) -> Result<T, SigningError> + Send + 'static,
+) -> Result<T, WriteError> {
+    let result = if key.as_secret_key().is_some() {
+        sign(key.as_ref())
+    } else {
+        let key = Arc::clone(key);
+        let joined = tokio::task::spawn_blocking(move || sign(&key)).await;
+        joined.unwrap_or_else(|error| Err(SignerError::new(SignerErrorKind::Other, error.to_string()).into()))
+    };
+    result.map_err(|error| match error {
+        SigningError::Invalid(error) => WriteError::Unsigned(error.to_string()),
+        SigningError::Signer(error) => WriteError::Signer(error),
+    })
 }
 
 /// This machine's clock.
@@ -115,9 +138,16 @@ impl Client {
     /// Returns a writer that signs with `key` for `network`. `timeout` applies to each request.
     #[must_use]
     pub fn writer(&self, key: &SecretKey, network: NetworkId, timeout: Duration) -> Writer {
+        self.writer_with(Arc::new(key.clone()), network, timeout)
+    }
+
+    /// Like [`Self::writer`], with any signer, which need not be the one that the client connects with. It is called on
+    /// Tokio's blocking threads, and `timeout` does not apply to it.
+    #[must_use]
+    pub fn writer_with(&self, key: Arc<dyn KeySigner>, network: NetworkId, timeout: Duration) -> Writer {
         Writer {
             client: self.clone(),
-            key: key.clone(),
+            key,
             network,
             timeout,
             memo: Vec::new(),
@@ -346,8 +376,7 @@ impl Writer {
             operations: operations.to_vec(),
             memo: self.memo.clone(),
         };
-        let signed = SignedTransaction::sign(body, &self.key);
-        let signed = signed.map_err(|error| WriteError::Unsigned(error.to_string()))?;
+        let signed = run_signer(&self.key, |key| SignedTransaction::sign_with(body, key)).await?;
         match self.client.submit(&signed, self.timeout).await {
             Ok(ResponseBody::Executed(status)) if status.id == signed.id() => Ok(status),
             Ok(ResponseBody::Rejected(rejection)) => Err(rejection.into()),

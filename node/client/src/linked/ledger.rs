@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use quipu_crypto::id::{Height, NetworkId, TransactionId};
 use quipu_crypto::key::SecretKey;
+use quipu_crypto::random;
+use quipu_crypto::signer::KeySigner;
 use quipu_genesis::Genesis;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::intent::{
@@ -30,11 +32,13 @@ pub struct Ledger {
     pub genesis: Arc<Genesis>,
     /// The client for its nodes.
     pub client: Client,
-    /// The member's key with which the client connects.
+    /// The member's key with which the client connects. After [`Self::new_with`] it is a random key that is never
+    /// used, so prefer [`Self::signer`].
     pub key: SecretKey,
     /// The timeout of each request.
     pub timeout: Duration,
     network: NetworkId,
+    signer: Option<Arc<dyn KeySigner>>,
 }
 
 /// A record of the system namespace, with the height of the block that wrote it.
@@ -51,6 +55,32 @@ impl Ledger {
             client,
             key,
             timeout,
+            signer: None,
+        }
+    }
+
+    /// Like [`Self::new`], with any signer. `client` may connect with another member's key.
+    #[must_use]
+    pub fn new_with(genesis: Genesis, client: Client, signer: Arc<dyn KeySigner>, timeout: Duration) -> Self {
+        let unused = SecretKey::from_seed(random::bytes().unwrap_or_default());
+        Self {
+            signer: Some(signer),
+            ..Self::new(genesis, client, unused, timeout)
+        }
+    }
+
+    /// The member's key that signs for this ledger.
+    #[must_use]
+    pub fn signer(&self) -> Arc<dyn KeySigner> {
+        self.signer.clone().unwrap_or_else(|| Arc::new(self.key.clone()))
+    }
+
+    /// The key for further connections to this ledger, and to those that are reached through it.
+    #[must_use]
+    pub fn connection_key(&self) -> Arc<dyn KeySigner> {
+        match self.signer {
+            Some(_) => self.client.connection_key(),
+            None => self.signer(),
         }
     }
 
@@ -63,7 +93,7 @@ impl Ledger {
     /// A writer for the ledger.
     #[must_use]
     pub fn writer(&self) -> Writer {
-        self.client.writer(&self.key, self.network, self.timeout)
+        self.client.writer_with(self.signer(), self.network, self.timeout)
     }
 
     /// The ledger's link to `network`.

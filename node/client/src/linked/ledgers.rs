@@ -10,6 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::SecretKey;
+use quipu_crypto::signer::KeySigner;
 use quipu_genesis::GenesisDocument;
 use quipu_ledger::link::Contact;
 
@@ -23,7 +24,7 @@ pub struct Ledgers {
     first: Ledger,
     known: Arc<Mutex<Vec<Ledger>>>,
     /// By the name of a link, the key to use for its ledger.
-    keys: BTreeMap<String, SecretKey>,
+    keys: BTreeMap<String, Arc<dyn KeySigner>>,
     cache: Option<PathBuf>,
 }
 
@@ -41,7 +42,13 @@ impl Ledgers {
 
     /// Uses `key` for the ledger that is found through a link with this name.
     #[must_use]
-    pub fn with_key(mut self, name: &str, key: SecretKey) -> Self {
+    pub fn with_key(self, name: &str, key: SecretKey) -> Self {
+        self.with_signer(name, Arc::new(key))
+    }
+
+    /// Like [`Self::with_key`], with any signer.
+    #[must_use]
+    pub fn with_signer(mut self, name: &str, key: Arc<dyn KeySigner>) -> Self {
         self.keys.insert(name.to_owned(), key);
         self
     }
@@ -139,9 +146,17 @@ impl Ledgers {
         if let Some(dir) = &self.cache {
             nodes = nodes.cached_in(dir);
         }
-        let key = self.keys.get(contact.name.as_str()).unwrap_or(&via.key);
-        let client = Client::for_network(nodes, key, ClientSettings::default()).ok()?;
-        let mut ledger = Ledger::new(genesis, client, key.clone(), via.timeout);
+        let (signer, connection_key) = match self.keys.get(contact.name.as_str()) {
+            Some(key) => (Arc::clone(key), Arc::clone(key)),
+            None => (via.signer(), via.connection_key()),
+        };
+        let is_one_key = signer.public() == connection_key.public();
+        let client = Client::for_network_with(nodes, connection_key, ClientSettings::default()).ok()?;
+        let mut ledger = match signer.as_secret_key() {
+            // A caller that has given a secret key may read it back from `Ledger::key`.
+            Some(key) if is_one_key => Ledger::new(genesis, client, key.clone(), via.timeout),
+            _ => Ledger::new_with(genesis, client, signer, via.timeout),
+        };
         ledger.name = contact.name.to_string();
         Some(self.add(ledger))
     }

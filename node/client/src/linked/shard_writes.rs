@@ -2,6 +2,7 @@
 
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::random;
+use quipu_crypto::signer::KeySigner;
 use quipu_ledger::intent::{Decision, Intent, IntentId, Leg, SignedIntent};
 use quipu_ledger::limits::{MAX_SHARDED_KEY_BYTES, MAX_SHARDED_VALUE_BYTES};
 use quipu_ledger::operation::Operation;
@@ -10,7 +11,7 @@ use quipu_ledger::shard::{Bucket, stored_key};
 
 use super::{Ledger, LinkedError, Phase, Shards};
 use crate::client::rules::MAX_ATTEMPTS;
-use crate::client::wall_time;
+use crate::client::{run_signer, wall_time};
 use crate::{Applied, FailureCheck, ProofError, WriteError};
 
 /// The deadline of an intent that spans shards. If its client dies, a relayer commits it earlier, or aborts it then.
@@ -164,7 +165,7 @@ impl Shards {
     ) -> Result<SignedIntent, LinkedError> {
         let (mut legs, mut keys) = (Vec::new(), Vec::new());
         for (network, operations) in groups {
-            let key = self.ledger(network).await?.key;
+            let key = self.ledger(network).await?.signer();
             let signer = key.public();
             legs.push(Leg {
                 network,
@@ -183,8 +184,11 @@ impl Shards {
         self.ledgers.declare_by_cached_rules(&mut intent).await?;
         intent.check()?;
         let mut signed = SignedIntent::new(intent);
+        keys.sort_by_key(KeySigner::public);
+        keys.dedup_by_key(|key| key.public());
         for key in &keys {
-            signed.sign(key);
+            let result = run_signer(key, move |key| Ok(signed.sign_with(key).map(|_| signed)?)).await;
+            signed = result.map_err(|error| LinkedError::Write(home.name.clone(), error))?;
         }
         Ok(signed)
     }

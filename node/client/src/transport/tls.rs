@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_crypto::signer::KeySigner;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -17,10 +18,10 @@ use rustls::pki_types::{
 };
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, Signer, SigningKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, ServerConfig,
-    SignatureScheme,
+    SignatureAlgorithm, SignatureScheme,
 };
 
 /// A placeholder for the server name that rustls requires. It is neither sent nor checked.
@@ -34,6 +35,7 @@ pub type UnexpectedKey = Arc<OnceLock<PublicKey>>;
 pub struct TlsIdentity {
     provider: Arc<CryptoProvider>,
     key: Arc<CertifiedKey>,
+    external: Option<Arc<dyn KeySigner>>,
 }
 
 impl fmt::Debug for TlsIdentity {
@@ -52,7 +54,28 @@ impl TlsIdentity {
         Ok(Self {
             provider,
             key: Arc::new(CertifiedKey::new(vec![public], signer)),
+            external: None,
         })
+    }
+
+    /// Like [`Self::new`], with any signer. rustls calls it synchronously, so async code must connect through a
+    /// [`Connector`](super::connector::Connector).
+    pub fn new_with(signer: Arc<dyn KeySigner>) -> Result<Self, Error> {
+        if let Some(secret) = signer.as_secret_key() {
+            return Self::new(secret);
+        }
+        let public = CertificateDer::from(signer.public().spki_der().to_vec());
+        let key = Arc::new(ExternalKey(Arc::clone(&signer)));
+        Ok(Self {
+            provider: Arc::new(rustls::crypto::ring::default_provider()),
+            key: Arc::new(CertifiedKey::new(vec![public], key)),
+            external: Some(signer),
+        })
+    }
+
+    /// The signer, unless the key is in memory.
+    pub(super) fn external_signer(&self) -> Option<Arc<dyn KeySigner>> {
+        self.external.clone()
     }
 
     /// The TLS configuration of the accepting side, for the given ALPN protocols.
@@ -108,6 +131,34 @@ impl TlsIdentity {
         config.enable_early_data = false;
         config.enable_sni = false;
         Ok(config)
+    }
+}
+
+/// Adapts a [`KeySigner`] to rustls.
+#[derive(Clone, Debug)]
+struct ExternalKey(Arc<dyn KeySigner>);
+
+impl SigningKey for ExternalKey {
+    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        offered.contains(&self.scheme()).then(|| Box::new(self.clone()) as _)
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        SignatureAlgorithm::ED25519
+    }
+}
+
+impl Signer for ExternalKey {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
+        match self.0.sign_handshake(message) {
+            Ok(signature) => Ok(signature.as_bytes().to_vec()),
+            // quinn sends this text to the other side, so it omits the detail.
+            Err(error) => Err(Error::General(error.kind().to_string())),
+        }
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        SignatureScheme::ED25519
     }
 }
 

@@ -1,0 +1,257 @@
+//! A [`KeySigner`] whose key is in an ssh-agent (feature `ssh-agent`).
+//!
+//! It speaks two exchanges of the agent protocol (draft-ietf-sshm-ssh-agent): list identities, and sign. Each opens its
+//! own connection, so a restarted agent needs no special handling. All calls block.
+
+use std::io::{self, Read as _, Write as _};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use quipu_crypto::hash::Hash;
+use quipu_crypto::key::PublicKey;
+use quipu_crypto::signature::Signature;
+use quipu_crypto::signer::{KeySigner, SignerError, SignerErrorKind, check_handshake, verified};
+use quipu_ledger::display::escape_inline;
+use socket2::{Domain, SockAddr, Socket, Type};
+
+/// The maximum size of a message in either direction. OpenSSH has the same limit.
+const MAX_MESSAGE_BYTES: usize = 256 * 1024;
+const KEY_TYPE: &[u8] = b"ssh-ed25519";
+
+const FAILURE: u8 = 5;
+const REQUEST_IDENTITIES: u8 = 11;
+const IDENTITIES_ANSWER: u8 = 12;
+const SIGN_REQUEST: u8 = 13;
+const SIGN_RESPONSE: u8 = 14;
+
+/// The address of an ssh-agent. Its methods block, so async code calls them through `spawn_blocking`.
+#[derive(Clone, Debug)]
+pub struct SshAgent {
+    socket: PathBuf,
+    timeout: Duration,
+}
+
+/// A key that an agent lists. Its texts come from the agent, so escape them before printing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AgentIdentity {
+    /// The public key, if it is a plain Ed25519 key. Quipu can use no other.
+    pub key: Option<PublicKey>,
+    /// SSH's name of the key type, such as `ssh-ed25519`.
+    pub key_type: String,
+    /// The comment with which the key was added.
+    pub comment: String,
+}
+
+impl SshAgent {
+    /// The default time limit of one exchange. It lets a person confirm a signature.
+    pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// The agent that listens on this Unix socket.
+    pub fn at(socket: impl Into<PathBuf>) -> Self {
+        Self {
+            socket: socket.into(),
+            timeout: Self::DEFAULT_TIMEOUT,
+        }
+    }
+
+    /// The agent that `SSH_AUTH_SOCK` names.
+    ///
+    /// # Errors
+    /// [`SignerErrorKind::Unreachable`] if the variable is unset or empty.
+    pub fn from_env() -> Result<Self, SignerError> {
+        let socket = std::env::var_os("SSH_AUTH_SOCK").filter(|path| !path.is_empty());
+        let detail = "there is no ssh-agent, because SSH_AUTH_SOCK is not set";
+        socket
+            .map(Self::at)
+            .ok_or_else(|| SignerError::new(SignerErrorKind::Unreachable, detail))
+    }
+
+    /// Sets the time limit of one exchange, from connecting to the last byte of the response.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Lists the agent's keys. A locked agent lists none.
+    ///
+    /// # Errors
+    /// If the agent is unreachable, refuses, stays silent or sends a malformed response.
+    pub fn identities(&self) -> Result<Vec<AgentIdentity>, SignerError> {
+        self.call(&[REQUEST_IDENTITIES], parse_identities)
+    }
+
+    /// Returns the signer for one of the agent's keys.
+    ///
+    /// # Errors
+    /// Like [`Self::identities`], and [`SignerErrorKind::UnknownKey`] if the agent does not list the key.
+    pub fn key(&self, public: PublicKey) -> Result<AgentKey, SignerError> {
+        if self.identities()?.iter().all(|listed| listed.key != Some(public)) {
+            return Err(self.error(SignerErrorKind::UnknownKey, &format!("does not list {public}")));
+        }
+        let agent = self.clone();
+        Ok(AgentKey { agent, public })
+    }
+
+    fn call<T>(&self, request: &[u8], parse: fn(&[u8]) -> Option<T>) -> Result<T, SignerError> {
+        use SignerErrorKind::{Other, Refused, TimedOut, Unreachable};
+        let failed = |kind, what: &str, error: io::Error| match error.kind() {
+            io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
+                self.error(TimedOut, &format!("timed out after {:?}", self.timeout))
+            }
+            _ => self.error(kind, &format!("{what}: {error}")),
+        };
+        let exchange = Exchange::connect(self).map_err(|error| failed(Unreachable, "accepts no connection", error))?;
+        let response = exchange
+            .run(request)
+            .map_err(|error| failed(Other, "gave no valid response", error))?;
+        if response == [FAILURE] {
+            return Err(self.error(Refused, "denied the request"));
+        }
+        parse(&response).ok_or_else(|| self.error(Other, "sent a malformed response"))
+    }
+
+    fn error(&self, kind: SignerErrorKind, what: &str) -> SignerError {
+        let socket = escape_inline(self.socket.as_os_str().as_encoded_bytes());
+        SignerError::new(kind, format!("the ssh-agent at {socket} {what}"))
+    }
+}
+
+/// An Ed25519 key in an ssh-agent. Every signature is verified before it is returned.
+#[derive(Clone, Debug)]
+pub struct AgentKey {
+    agent: SshAgent,
+    public: PublicKey,
+}
+
+impl AgentKey {
+    /// Finds the key in the agent that `SSH_AUTH_SOCK` names. It blocks.
+    ///
+    /// # Errors
+    /// Those of [`SshAgent::from_env`] and [`SshAgent::key`].
+    pub fn from_env(public: PublicKey) -> Result<Self, SignerError> {
+        SshAgent::from_env()?.key(public)
+    }
+
+    fn sign(&self, message: &[u8]) -> Result<Signature, SignerError> {
+        let (key, flags) = ([string(KEY_TYPE), string(self.public.as_bytes())].concat(), vec![0; 4]);
+        let request = [vec![SIGN_REQUEST], string(&key), string(message), flags].concat();
+        verified(&self.public, message, self.agent.call(&request, parse_signature)?)
+    }
+}
+
+impl KeySigner for AgentKey {
+    fn public(&self) -> PublicKey {
+        self.public
+    }
+
+    fn sign_hash(&self, hash: &Hash) -> Result<Signature, SignerError> {
+        self.sign(hash.as_bytes())
+    }
+
+    fn sign_handshake(&self, message: &[u8]) -> Result<Signature, SignerError> {
+        check_handshake(message)?;
+        self.sign(message)
+    }
+}
+
+/// A connection whose reads share one deadline, so that an agent cannot extend it by sending single bytes.
+struct Exchange {
+    socket: Socket,
+    started: Instant,
+    timeout: Duration,
+}
+
+impl Exchange {
+    fn connect(agent: &SshAgent) -> io::Result<Self> {
+        let exchange = Self {
+            socket: Socket::new(Domain::UNIX, Type::STREAM, None)?,
+            started: Instant::now(),
+            timeout: agent.timeout,
+        };
+        // This also limits `connect`, which blocks while the agent's backlog is full.
+        exchange.socket.set_write_timeout(Some(exchange.remaining()?))?;
+        exchange.socket.connect(&SockAddr::unix(&agent.socket)?)?;
+        Ok(exchange)
+    }
+
+    fn remaining(&self) -> io::Result<Duration> {
+        let remaining = self.timeout.saturating_sub(self.started.elapsed());
+        // A socket timeout that rounds to zero would mean no limit.
+        if remaining.as_micros() == 0 {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        Ok(remaining)
+    }
+
+    fn run(mut self, request: &[u8]) -> io::Result<Vec<u8>> {
+        let limited = |length| match length {
+            0..=MAX_MESSAGE_BYTES => Ok(length),
+            _ => Err(io::Error::other(format!(
+                "a message of {length} bytes exceeds the limit of {MAX_MESSAGE_BYTES}"
+            ))),
+        };
+        limited(request.len())?;
+        self.socket.write_all(&string(request))?;
+        let mut length = [0; 4];
+        self.read_exact(&mut length)?;
+        let mut response = vec![0; limited(u32::from_be_bytes(length) as usize)?];
+        self.read_exact(&mut response)?;
+        Ok(response)
+    }
+}
+
+impl io::Read for Exchange {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.socket.set_read_timeout(Some(self.remaining()?))?;
+        match self.socket.read(buffer)? {
+            0 => Err(io::Error::other("it closed the connection")),
+            count => Ok(count),
+        }
+    }
+}
+
+/// Encodes SSH's `string`: a 32-bit length and the bytes (RFC 4251, section 5).
+fn string(bytes: &[u8]) -> Vec<u8> {
+    [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
+}
+
+fn take_length(input: &mut &[u8]) -> Option<usize> {
+    Some(u32::from_be_bytes(input.split_off(..4)?.try_into().ok()?) as usize)
+}
+
+fn take_string<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = take_length(input)?;
+    input.split_off(..length)
+}
+
+/// Decodes an Ed25519 key or signature (RFC 8709, sections 4 and 6).
+fn parse_ed25519<const N: usize>(mut blob: &[u8]) -> Option<[u8; N]> {
+    let (key_type, bytes) = (take_string(&mut blob)?, take_string(&mut blob)?);
+    bytes
+        .try_into()
+        .ok()
+        .filter(|_| key_type == KEY_TYPE && blob.is_empty())
+}
+
+fn parse_identities(response: &[u8]) -> Option<Vec<AgentIdentity>> {
+    let (mut rest, mut identities) = (response.strip_prefix(&[IDENTITIES_ANSWER])?, Vec::new());
+    for _ in 0..take_length(&mut rest)? {
+        let (mut blob, comment) = (take_string(&mut rest)?, take_string(&mut rest)?);
+        identities.push(AgentIdentity {
+            key: parse_ed25519(blob).map(PublicKey::from_bytes),
+            key_type: String::from_utf8_lossy(take_string(&mut blob)?).into_owned(),
+            comment: String::from_utf8_lossy(comment).into_owned(),
+        });
+    }
+    rest.is_empty().then_some(identities)
+}
+
+fn parse_signature(response: &[u8]) -> Option<Signature> {
+    let mut rest = response.strip_prefix(&[SIGN_RESPONSE])?;
+    let signature = parse_ed25519(take_string(&mut rest)?)?;
+    rest.is_empty().then_some(Signature::from_bytes(signature))
+}
+
+#[cfg(test)]
+mod tests;
