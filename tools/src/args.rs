@@ -57,9 +57,29 @@ pub(crate) struct GlobalArgs {
     /// membership change, 120s for each transaction of a bulk submission, 60s for `watch` and for starting nodes).
     #[arg(long, global = true, help_heading = GLOBAL_HEADING, value_name = "TIME", value_parser = read_duration)]
     pub(crate) timeout: Option<Duration>,
+    /// Connect with this member's key file, and use the command's other keys only to sign. Use it with an agent:KEY
+    /// that asks for confirmation. `backup create` and `node transfer-leader` always connect as the administrator.
+    #[arg(
+        long,
+        global = true,
+        help_heading = GLOBAL_HEADING,
+        value_name = "FILE",
+        value_parser = path_parser(),
+        env = "QUIPU_CONNECT_KEY",
+        hide_env_values = true
+    )]
+    pub(crate) connect_key: Option<PathBuf>,
 }
 
 impl GlobalArgs {
+    /// These options for a connection that must use the command's own key.
+    pub(crate) fn without_connect_key(&self) -> Self {
+        Self {
+            connect_key: None,
+            ..self.clone()
+        }
+    }
+
     /// The seed nodes from all `--contact` options.
     pub(crate) fn contacts(&self) -> Vec<SeedNode> {
         self.contacts.iter().flat_map(|contacts| contacts.0.clone()).collect()
@@ -70,7 +90,7 @@ impl GlobalArgs {
 #[derive(Args, Clone, Debug)]
 pub(crate) struct IdentityArgs {
     /// The private key file of a member, used to connect and to sign transactions (default for a development network:
-    /// its client.key).
+    /// its client.key). For a key in the ssh-agent, write agent:KEY; see `quipu key agent --help`.
     #[arg(
         id = "identity",
         long = "key",

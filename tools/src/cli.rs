@@ -15,7 +15,7 @@ use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
-use crate::commands::audit::{archive, evidence, export, import, mapreduce, mirror, proof, receipt, verify};
+use crate::commands::audit::{archive, evidence, export, import, mapreduce, mirror, proof, receipt, verify, witness};
 use crate::commands::data::{asset, block, get, history, owner, rules, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::linked::{intent, link, relay, shard};
@@ -157,6 +157,12 @@ pub(crate) enum Command {
     /// network, and anyone who has the genesis can verify it.
     #[command(subcommand)]
     Receipt(receipt::ReceiptCommand),
+    /// Feed witnesses, and collect their cosignatures.
+    ///
+    /// A witness is a server outside the membership, run with `quipu-node witness`, that cosigns the blocks of only one
+    /// history. A verifier that passes --witnesses is thus safe from a rewritten chain, even if all operators collude.
+    #[command(subcommand)]
+    Witness(witness::WitnessCommand),
     /// Verify evidence that a node has misbehaved.
     ///
     /// Evidence is a file with signed statements that a correct node would not have made, such as two conflicting
@@ -286,8 +292,8 @@ impl Command {
             Self::Rules(command) => command.run(global, *output),
             Self::Parameter(command) => command.run(global, *output),
             Self::Request(command) => command.run(global, *output),
-            Self::Key(command) => command.run(*output),
-            Self::Genesis(command) => command.run(*output),
+            Self::Key(command) => command.run(global, *output),
+            Self::Genesis(command) => command.run(global, *output),
             Self::Tx(command) => command.run(global, *output),
             Self::Owner(command) => command.run(global, *output),
             Self::Asset(command) => command.run(global, *output),
@@ -296,6 +302,7 @@ impl Command {
             Self::Relay(command) => command.run(global, *output),
             Self::Shard(command) => command.run(global, *output),
             Self::Receipt(command) => command.run(global, *output),
+            Self::Witness(command) => command.run(global, *output),
             Self::Evidence(command) => command.run(*output),
             Self::Proof(command) => command.run(*output),
             Self::Get(command) => command.run(global, *output),
@@ -304,7 +311,7 @@ impl Command {
             Self::Block(command) => command.run(global, *output),
             Self::Watch(command) => command.run(global, *output),
             Self::Top(command) => command.run(global, *output),
-            Self::Doctor(command) => command.run(*output),
+            Self::Doctor(command) => command.run(global, *output),
             Self::Verify(command) => command.run(global, *output),
             Self::Audit(command) => command.run(global, *output),
             Self::Export(command) => command.run(global, *output),
@@ -328,6 +335,7 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
     let matches = Cli::command().try_get_matches_from(&args);
     let mut error = match matches.and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches))) {
         Ok((mut cli, matches)) => {
+            cli.global.connect_key.take_if(|path| path.as_os_str().is_empty());
             cli.global.network = cli.global.network.filter(|path| !path.as_os_str().is_empty());
             let output = Output::new(cli.global.output);
             if let Command::Mirror(command) = &cli.command {

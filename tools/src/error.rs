@@ -14,6 +14,7 @@ use quipu_client::protocol::{ChangeRejection, CloseCode, Rejection, Unavailable}
 use quipu_client::rules::RuleRefusal;
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file::KeyFileError;
+use quipu_crypto::signer::{SignerError, SignerErrorKind};
 use quipu_genesis::ReadError;
 use quipu_genesis::ceremony::SignError;
 use quipu_genesis::file::FileError;
@@ -22,6 +23,7 @@ use quipu_ledger::codec::DecodeError;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::rule_list::Refusal;
+use quipu_ledger::transaction::SigningError;
 use quipu_node::passphrase::PassphraseFileError;
 
 /// Clock skew up to which the network's time is not reported as being ahead.
@@ -198,7 +200,53 @@ impl From<RequestFileError> for CliError {
 
 impl From<SignError> for CliError {
     fn from(error: SignError) -> Self {
-        Self::general("not_signed", error)
+        match error {
+            SignError::Signer(error) => error.into(),
+            _ => Self::general("not_signed", error),
+        }
+    }
+}
+
+impl From<SignerError> for CliError {
+    fn from(error: SignerError) -> Self {
+        let (code, hint) = match error.kind() {
+            SignerErrorKind::Unreachable => (
+                "no_agent",
+                "start an agent with `eval $(ssh-agent)`, which sets SSH_AUTH_SOCK, and add the key with `ssh-add`",
+            ),
+            SignerErrorKind::UnknownKey => (
+                "agent_key_missing",
+                "add the key with `ssh-add FILE`, or run `ssh-add -X` if the agent is locked; see `quipu key agent`",
+            ),
+            SignerErrorKind::Refused => (
+                "agent_refused",
+                "confirm the agent's prompt; it also refuses if it is locked, has dropped the key, or allows the \
+                 key only for SSH logins",
+            ),
+            SignerErrorKind::TimedOut => (
+                "agent_timeout",
+                "check that the agent responds; if its key needs a touch or a confirmation, connect with another \
+                 member's key through --connect-key FILE",
+            ),
+            SignerErrorKind::BadSignature => (
+                "agent_bad_signature",
+                "the signature was discarded; use an ssh-agent that signs arbitrary bytes with plain Ed25519",
+            ),
+            _ => (
+                "agent_protocol",
+                "check that SSH_AUTH_SOCK is the socket of a working ssh-agent",
+            ),
+        };
+        Self::general(code, error).hint(hint)
+    }
+}
+
+impl From<SigningError> for CliError {
+    fn from(error: SigningError) -> Self {
+        match error {
+            SigningError::Invalid(error) => error.into(),
+            SigningError::Signer(error) => error.into(),
+        }
     }
 }
 
@@ -245,7 +293,13 @@ impl From<ClientError> for CliError {
             ClientError::Unresolved { .. } => Self::new(ExitKind::Unavailable, "unresolved", message),
             ClientError::Protocol { .. } => Self::general("protocol", message)
                 .hint("the node uses a different protocol version; use the quipu binary from the node's release"),
-            ClientError::Setup(_) => Self::general("client", message),
+            ClientError::Setup(_) => match error.signer_error() {
+                Some(cause) => Self {
+                    message,
+                    ..cause.into()
+                },
+                None => Self::general("client", message),
+            },
         }
     }
 }

@@ -4,6 +4,7 @@
 //! "unavailable" and "busy" responses into a [`CliError`], and leaves all other responses to the subcommand.
 
 pub(crate) mod archive;
+pub(crate) mod keys;
 pub(crate) mod ledgers;
 pub(crate) mod offline;
 pub(crate) mod passphrase;
@@ -11,17 +12,18 @@ pub(crate) mod passphrase;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::protocol::{Consistency, Rejection, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, Endpoint, KnownNetwork, SeedNode};
 use quipu_crypto::id::Height;
-use quipu_crypto::key::SecretKey;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Membership;
 use tokio::runtime::Runtime;
 
+use self::keys::{SharedKey, connect_key, load_signer};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 
@@ -42,7 +44,8 @@ pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Clone)]
 pub(crate) struct Session {
     pub(crate) genesis: Genesis,
-    pub(crate) key: SecretKey,
+    /// The key that signs. The client may connect with another one.
+    pub(crate) key: SharedKey,
     pub(crate) client: Client,
     /// The value of `--timeout`, if given.
     pub(crate) timeout: Option<Duration>,
@@ -70,7 +73,7 @@ impl Session {
     pub(crate) fn open_or(
         global: &GlobalArgs,
         identity: &IdentityArgs,
-        fallback_key: Option<&SecretKey>,
+        fallback_key: Option<&SharedKey>,
     ) -> Result<Self, CliError> {
         let genesis = genesis_of(global)?;
         let key = key_of(global, identity, CLIENT_KEY_FILE)?.or_else(|| fallback_key.cloned());
@@ -78,29 +81,40 @@ impl Session {
     }
 
     /// Opens a session with `key` to the network given on the command line.
-    pub(crate) fn with_key(global: &GlobalArgs, key: SecretKey) -> Result<Self, CliError> {
+    pub(crate) fn with_key(global: &GlobalArgs, key: SharedKey) -> Result<Self, CliError> {
         Self::new(global, genesis_of(global)?, key)
     }
 
-    fn new(global: &GlobalArgs, genesis: Genesis, key: SecretKey) -> Result<Self, CliError> {
-        Self::connect(genesis, key, global.contacts(), global.timeout)
+    fn new(global: &GlobalArgs, genesis: Genesis, key: SharedKey) -> Result<Self, CliError> {
+        let connection_key = connect_key(global)?.unwrap_or_else(|| Arc::clone(&key));
+        Ok(Self::connect(genesis, connection_key, global.contacts(), global.timeout)?.signing_with(key))
+    }
+
+    /// This session and its connections, with another key for signing.
+    pub(crate) fn signing_with(self, key: SharedKey) -> Self {
+        Self { key, ..self }
+    }
+
+    /// The key that signs handshakes: that of `--connect-key`, or else the session's.
+    pub(crate) fn connection_key(&self) -> SharedKey {
+        self.client.connection_key()
     }
 
     /// Opens another session to the same network, with `key`.
-    pub(crate) fn reopen_with(&self, key: &SecretKey) -> Result<Self, CliError> {
+    pub(crate) fn reopen_with(&self, key: &SharedKey) -> Result<Self, CliError> {
         Self::connect(self.genesis.clone(), key.clone(), self.contacts.clone(), self.timeout)
     }
 
     /// Opens a session that also tries the seed nodes `contacts`.
     pub(crate) fn connect(
         genesis: Genesis,
-        key: SecretKey,
+        key: SharedKey,
         contacts: Vec<SeedNode>,
         timeout: Option<Duration>,
     ) -> Result<Self, CliError> {
-        let client = Client::for_network(
+        let client = Client::for_network_with(
             known_network(genesis.block(), &contacts),
-            &key,
+            Arc::clone(&key),
             ClientSettings::default(),
         )?;
         Ok(Self {
@@ -134,7 +148,11 @@ impl Session {
     /// Creates another client with the same key, for the nodes of `membership`.
     pub(crate) fn client_for(&self, membership: &Membership) -> Result<Client, CliError> {
         let network = known_network(self.genesis.block(), &self.contacts).starting_with(&membership.nodes);
-        Ok(Client::for_network(network, &self.key, ClientSettings::default())?)
+        Ok(Client::for_network_with(
+            network,
+            self.connection_key(),
+            ClientSettings::default(),
+        )?)
     }
 
     /// Creates another client with the same key and its own connections. If `node` is given, it connects only to that
@@ -147,7 +165,11 @@ impl Session {
             }
             network = network.only(name);
         }
-        Ok(Client::for_network(network, &self.key, ClientSettings::default())?)
+        Ok(Client::for_network_with(
+            network,
+            self.connection_key(),
+            ClientSettings::default(),
+        )?)
     }
 
     /// Runs `work` on a new runtime, then closes the client. Call it once per session, because the connections belong
@@ -199,9 +221,9 @@ pub(crate) fn genesis_of(global: &GlobalArgs) -> Result<Genesis, CliError> {
 }
 
 /// The key for a command that signs offline, and so needs no network.
-pub(crate) fn signing_key(global: &GlobalArgs, identity: &IdentityArgs) -> Result<SecretKey, CliError> {
+pub(crate) fn signing_key(global: &GlobalArgs, identity: &IdentityArgs) -> Result<SharedKey, CliError> {
     match identity.key.as_ref().filter(|path| !path.as_os_str().is_empty()) {
-        Some(file) => passphrase::load_secret_key(file),
+        Some(file) => load_signer(global, file),
         None if global.network.is_none() => Err(missing_key_error()),
         None => key_of(global, identity, CLIENT_KEY_FILE)?.ok_or_else(missing_key_error),
     }
@@ -212,13 +234,10 @@ pub(crate) fn missing_key_error() -> CliError {
 }
 
 /// Loads the key given on the command line, or else the file `default_key_file` of a development network.
-fn key_of(global: &GlobalArgs, identity: &IdentityArgs, default_key_file: &str) -> Result<Option<SecretKey>, CliError> {
+fn key_of(global: &GlobalArgs, identity: &IdentityArgs, default_key_file: &str) -> Result<Option<SharedKey>, CliError> {
     let (_, default) = locate(global, default_key_file)?;
     let given = identity.key.clone().filter(|path| !path.as_os_str().is_empty());
-    given
-        .or(default)
-        .map(|file| passphrase::load_secret_key(&file))
-        .transpose()
+    given.or(default).map(|file| load_signer(global, &file)).transpose()
 }
 
 /// Returns the path of the genesis given on the command line, and the path of `default_key_file` if the network

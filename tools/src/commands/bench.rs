@@ -53,6 +53,7 @@ use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::signer::TransactionSigner;
+use crate::session::keys::refuse_agent;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, block_on};
 
 /// An upper estimate of one client's operations per second, which sizes the plan of a timed run.
@@ -246,6 +247,9 @@ impl Bench {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         if let Some(saved) = &self.render {
             return self.write_html(&read_saved_report(saved)?, output);
+        }
+        for key in self.identity.key.iter().chain(&global.connect_key) {
+            refuse_agent(key, "`quipu bench`")?;
         }
         let session = Session::open(global, &self.identity)?;
         self.check_options()?;

@@ -155,7 +155,11 @@ pub(crate) async fn submit_past_locks<Saving: Future<Output = Result<(), CliErro
                 .next()
                 .and(reads.correct(client, body, (&status, detail), timeout).await)
         };
-        let Some(next) = operations.and_then(|operations| signer.successor(current, operations)) else {
+        let next = match operations {
+            Some(operations) => signer.in_turn(|| signer.successor(current, operations)).await?,
+            None => None,
+        };
+        let Some(next) = next else {
             return Ok((FinalStatus::Executed(status), detail));
         };
         let has_failed = is_proven_failure(client, &mut status, &mut detail, backoff.remaining()).await

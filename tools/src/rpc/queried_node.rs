@@ -6,25 +6,25 @@ use std::time::Duration;
 use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, Endpoint, SeedNode};
 use quipu_crypto::id::Slot;
-use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 
 use crate::args::GlobalArgs;
 use crate::error::CliError;
-use crate::session::{READ_TIMEOUT, known_network, passphrase, unexpected_response};
+use crate::session::keys::{SharedKey, load_signer};
+use crate::session::{READ_TIMEOUT, known_network, unexpected_response};
 
 /// The key, request timeout and seed nodes used to query running nodes.
 pub(crate) struct RemoteAccess {
-    key: SecretKey,
+    key: SharedKey,
     timeout: Duration,
     contacts: Vec<SeedNode>,
 }
 
 impl RemoteAccess {
-    /// Loads the key in the file `key`, and takes the rest from the global options.
+    /// Loads the key of `--connect-key` or else `key`, and takes the rest from the global options.
     pub(crate) fn new(key: &Path, global: &GlobalArgs) -> Result<Self, CliError> {
         Ok(Self {
-            key: passphrase::load_secret_key(key)?,
+            key: load_signer(global, global.connect_key.as_deref().unwrap_or(key))?,
             contacts: global.contacts(),
             timeout: global.timeout.unwrap_or(READ_TIMEOUT),
         })
@@ -48,9 +48,9 @@ impl QueriedNode {
         let client = match genesis.filter(|_| endpoint.slot != Slot::ZERO) {
             Some(genesis) => {
                 let network = known_network(genesis.clone(), &access.contacts).only(&endpoint.name);
-                Client::for_network(network, &access.key, ClientSettings::default())?
+                Client::for_network_with(network, access.key.clone(), ClientSettings::default())?
             }
-            None => Client::new(vec![endpoint.clone()], &access.key, ClientSettings::default())?,
+            None => Client::new_with(vec![endpoint.clone()], access.key.clone(), ClientSettings::default())?,
         };
         Ok(Self {
             client,

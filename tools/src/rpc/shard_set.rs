@@ -8,7 +8,6 @@ use quipu_client::ReadOptions;
 use quipu_client::linked::{Ledger, LinkedError};
 use quipu_client::protocol::{ChainGovernance, Consistency, Entry};
 use quipu_crypto::id::NetworkId;
-use quipu_crypto::key::SecretKey;
 use quipu_ledger::link::Contact;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::rule_list::{RULES_PREFIX, RuleList};
@@ -19,6 +18,7 @@ use super::membership::FetchedMembership;
 use super::shards::Rings;
 use crate::error::CliError;
 use crate::session::Session;
+use crate::session::keys::SharedKey;
 use crate::session::ledgers::ledger_name;
 
 /// The timeout of each read from a removed shard.
@@ -55,7 +55,7 @@ pub(crate) struct ShardSet {
 }
 
 fn ledger_of(session: &Session, timeout: Duration) -> Ledger {
-    Ledger::new(
+    Ledger::new_with(
         session.genesis.clone(),
         session.client.clone(),
         session.key.clone(),
@@ -110,7 +110,7 @@ impl ShardSet {
     /// `keys`. `None` if the ledger is not a shard, or has been removed and unlinked.
     pub(crate) async fn read(
         session: &Session,
-        keys: &[SecretKey],
+        keys: &[SharedKey],
         timeout: Duration,
     ) -> Result<Option<Self>, CliError> {
         let given = Shard::read(session, ledger_name(None, &session.genesis), timeout).await?;
@@ -142,7 +142,7 @@ impl ShardSet {
     }
 
     /// Reads the removed shards that are not in the set but are still linked. They may have been shut down.
-    pub(crate) async fn read_former(&self, keys: &[SecretKey]) -> Vec<Result<Shard, MissingShard>> {
+    pub(crate) async fn read_former(&self, keys: &[SharedKey]) -> Vec<Result<Shard, MissingShard>> {
         let is_former = |network: &NetworkId| self.rings.values().any(|ring| ring.former.contains(network));
         let linked = self
             .responding()
@@ -205,7 +205,7 @@ impl ShardSet {
     async fn read_other(
         &self,
         network: NetworkId,
-        keys: &[SecretKey],
+        keys: &[SharedKey],
         timeout: Duration,
     ) -> Result<Shard, MissingShard> {
         let mut contacts = self.responding().flat_map(|shard| &shard.contacts);

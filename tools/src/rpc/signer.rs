@@ -3,21 +3,22 @@
 //! Each transaction gets a random nonce, so signing the same operations twice gives two different transactions. The
 //! expiry counts from the time of signing.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::protocol::Consistency;
 use quipu_crypto::id::{NetworkId, TimeMs};
-use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Operation;
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use quipu_ledger::transaction::{SignedTransaction, SigningError, TRANSACTION_VERSION, TransactionBody};
 
-use crate::error::CliError;
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::rpc::chain_time;
 use crate::session::Session;
+use crate::session::keys::SharedKey;
 
 /// Half of the network's maximum lifetime. That leaves a margin for block times that lag behind this machine's clock,
 /// and lets the sender find out reasonably soon that a lost transaction will never be executed.
@@ -29,13 +30,15 @@ const fn default_lifetime(membership: &Membership) -> Duration {
 #[derive(Clone)]
 pub(crate) struct TransactionSigner {
     network: NetworkId,
-    key: SecretKey,
+    key: SharedKey,
     lifetime: Duration,
     /// Whether `lifetime` was derived from the network's maximum, and not chosen by the user.
     has_default_lifetime: bool,
     /// The chain's time if it was ahead of this machine's clock, and zero otherwise. Lifetimes count from the later of
     /// the two.
     chain_time: TimeMs,
+    /// Held by the task that is asking the agent. It keeps the agent's first failure.
+    turn: Arc<tokio::sync::Mutex<Option<CliError>>>,
 }
 
 impl TransactionSigner {
@@ -47,6 +50,7 @@ impl TransactionSigner {
             lifetime: lifetime.unwrap_or_else(|| default_lifetime(session.genesis.membership())),
             has_default_lifetime: lifetime.is_none(),
             chain_time: TimeMs::ZERO,
+            turn: Arc::default(),
         }
     }
 
@@ -76,19 +80,20 @@ impl TransactionSigner {
     }
 
     /// Returns a signer with the same network and lifetime for another sender.
-    pub(crate) fn for_sender(&self, key: SecretKey) -> Self {
+    pub(crate) fn for_sender(&self, key: SharedKey) -> Self {
         Self { key, ..self.clone() }
     }
 
     /// Creates a signer without a session.
     #[cfg(test)]
-    pub(crate) const fn with(network: NetworkId, key: SecretKey, lifetime: Duration) -> Self {
+    pub(crate) fn with(network: NetworkId, key: quipu_crypto::key::SecretKey, lifetime: Duration) -> Self {
         Self {
             network,
-            key,
+            key: Arc::new(key),
             lifetime,
             has_default_lifetime: false,
             chain_time: TimeMs::ZERO,
+            turn: Arc::default(),
         }
     }
 
@@ -113,19 +118,54 @@ impl TransactionSigner {
         &self,
         failed: &SignedTransaction,
         operations: Vec<Operation>,
-    ) -> Option<SignedTransaction> {
+    ) -> Result<Option<SignedTransaction>, CliError> {
         let mut body = failed.body().clone();
         body.operations = operations;
-        body.nonce = *failed.id().0.as_bytes().first_chunk()?;
-        let is_own = body.sender == self.key.public();
-        is_own.then(|| SignedTransaction::sign(body, &self.key).ok())?
+        body.nonce = *failed
+            .id()
+            .0
+            .as_bytes()
+            .first_chunk()
+            .expect("a hash is longer than a nonce");
+        if body.sender != self.key.public() {
+            return Ok(None);
+        }
+        match SignedTransaction::sign_with(body, &self.key) {
+            Err(SigningError::Invalid(_)) => Ok(None),
+            signed => Ok(Some(signed?)),
+        }
+    }
+
+    /// Whether the key is in the agent, so that signing can be slow.
+    pub(crate) fn uses_agent(&self) -> bool {
+        self.key.as_secret_key().is_none()
+    }
+
+    /// Runs `sign` for one of many concurrent tasks. They ask an agent one at a time, while another thread takes over
+    /// the runtime's work. Once the agent has failed, the remaining tasks get that error instead of waiting again.
+    pub(crate) async fn in_turn<T>(&self, sign: impl FnOnce() -> Result<T, CliError>) -> Result<T, CliError> {
+        if !self.uses_agent() {
+            return sign();
+        }
+        let mut failure = self.turn.lock().await;
+        failure.clone().map_or(Ok(()), Err)?;
+        let result = tokio::task::block_in_place(sign);
+        // A usage error, such as an exceeded size limit, concerns only one transaction.
+        *failure = result
+            .as_ref()
+            .err()
+            .filter(|error| error.exit != ExitKind::Usage)
+            .cloned();
+        result
     }
 
     /// Builds and signs a transaction. Fails if it exceeds a size limit.
     pub(crate) fn sign(&self, operations: Vec<Operation>, memo: Vec<u8>) -> Result<SignedTransaction, CliError> {
-        SignedTransaction::sign(self.body(operations, memo)?, &self.key).map_err(|error| match error {
-            DecodeError::TooLong { .. } => CliError::usage(format!("the transaction has {error}"))
-                .hint("split it, or keep large values elsewhere and store their hash with `tx put --hash-file`"),
+        SignedTransaction::sign_with(self.body(operations, memo)?, &self.key).map_err(|error| match error {
+            SigningError::Invalid(DecodeError::TooLong { .. }) => {
+                CliError::usage(format!("the transaction has {error}"))
+                    .hint("split it, or keep large values elsewhere and store their hash with `tx put --hash-file`")
+            }
             error => error.into(),
         })
     }

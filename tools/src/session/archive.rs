@@ -13,6 +13,7 @@ use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
+use crate::session::keys::refuse_agent;
 
 /// The options with which a command reaches an archive.
 #[derive(Clone, Copy)]
@@ -86,7 +87,15 @@ impl RingAccess<'_> {
         let (genesis, default_key) = self.files()?;
         let genesis = read_genesis(&genesis)?;
         let given = self.identity.key.clone().filter(|path| !path.as_os_str().is_empty());
-        let key = passphrase::load_secret_key(&given.or(default_key).ok_or_else(missing_key_error)?)?;
+        let file = self
+            .global
+            .connect_key
+            .clone()
+            .or(given)
+            .or(default_key)
+            .ok_or_else(missing_key_error)?;
+        refuse_agent(&file, "the archive ring")?;
+        let key = passphrase::load_secret_key(&file)?;
         let network = known_network(genesis.block(), &self.global.contacts());
         let ledger = RemoteLedger::new(network, genesis.block(), &key)?;
         match ledger.refresh() {

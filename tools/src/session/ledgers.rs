@@ -10,13 +10,13 @@ use quipu_client::linked::{Ledger, Ledgers, LinkedError};
 use quipu_client::rules::RulesError;
 use quipu_client::{ClientError, ReadError, SeedNode, WriteError};
 use quipu_crypto::id::NetworkId;
-use quipu_crypto::key::SecretKey;
 use quipu_genesis::{Genesis, GenesisDocument};
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::link::Contact;
 use quipu_ledger::policy::Detail;
 
-use super::{CLIENT_KEY_FILE, GENESIS_FILE, Session, block_on, cache_dir, genesis_of, key_of, passphrase};
+use super::keys::{SharedKey, load_signer};
+use super::{CLIENT_KEY_FILE, GENESIS_FILE, Session, block_on, cache_dir, genesis_of, key_of};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 
@@ -30,7 +30,7 @@ pub(crate) struct LedgerArgs {
     /// repeated. Ledgers that are not given are reached through the links of those that are.
     #[arg(long = "ledger", value_name = "DIR|FILE")]
     others: Vec<PathBuf>,
-    /// The key file with which to connect to the ledger of this name, if it is not that of --key. Can be repeated.
+    /// The key file or agent:KEY for the ledger of this name, if it is not that of --key. Can be repeated.
     #[arg(long = "ledger-key", value_name = "NAME=FILE", value_parser = read_named_path)]
     keys: Vec<(String, PathBuf)>,
     #[command(flatten)]
@@ -111,7 +111,7 @@ impl LedgerArgs {
         let session = Session::open(global, &self.identity)?;
         let mut ledgers = session.ledgers(global, timeout);
         for (name, file) in &self.keys {
-            ledgers = ledgers.with_key(name, passphrase::load_secret_key(file)?);
+            ledgers = ledgers.with_signer(name, load_signer(global, file)?);
         }
         for path in &self.others {
             let other = global.for_ledger(path);
@@ -123,8 +123,13 @@ impl LedgerArgs {
                 .find(|(given, _)| *given == name)
                 .map(|(_, file)| file.clone());
             let key = key_of(&other, &IdentityArgs { key }, CLIENT_KEY_FILE)?;
-            let key = key.unwrap_or_else(|| session.key.clone());
-            ledgers.add(Session::new(&other, genesis, key)?.ledger(&other, timeout));
+            // The key of `--connect-key` stands in only for that of `--key`: another ledger may not know it.
+            let (connection_key, key) = match key.filter(|key| key.public() != session.key.public()) {
+                Some(key) => (key.clone(), key),
+                None => (session.connection_key(), session.key.clone()),
+            };
+            let opened = Session::connect(genesis, connection_key, Vec::new(), global.timeout)?;
+            ledgers.add(opened.signing_with(key).ledger(&other, timeout));
         }
         Ok(ledgers)
     }
@@ -144,7 +149,7 @@ impl GlobalArgs {
 impl Session {
     /// The session's network as one ledger among several. It shares the session's connections.
     pub(crate) fn ledger(&self, global: &GlobalArgs, timeout: Duration) -> Ledger {
-        let mut ledger = Ledger::new(self.genesis.clone(), self.client.clone(), self.key.clone(), timeout);
+        let mut ledger = Ledger::new_with(self.genesis.clone(), self.client.clone(), self.key.clone(), timeout);
         ledger.name = ledger_name(global.network.as_deref(), &self.genesis);
         ledger
     }
@@ -159,7 +164,7 @@ impl Session {
     }
 
     /// A session with `key` to the ledger of a link. Fails unless the link has the genesis of `network`.
-    pub(crate) fn linked(&self, network: NetworkId, contact: &Contact, key: &SecretKey) -> Result<Self, CliError> {
+    pub(crate) fn linked(&self, network: NetworkId, contact: &Contact, key: &SharedKey) -> Result<Self, CliError> {
         let genesis = GenesisDocument::parse(&contact.genesis)
             .ok()
             .and_then(|document| document.validate().ok());
@@ -167,14 +172,16 @@ impl Session {
         let genesis = genesis.ok_or(LinkedError::UnknownLedger(network))?;
         let seed = |(key, address): &(_, String)| SeedNode::try_from(format!("{key}@{address}")).ok();
         let contacts = contact.nodes.iter().filter_map(seed).collect();
-        Self::connect(genesis, key.clone(), contacts, self.timeout)
+        let is_own = key.public() == self.key.public();
+        let connection_key = if is_own { self.connection_key() } else { key.clone() };
+        Ok(Self::connect(genesis, connection_key, contacts, self.timeout)?.signing_with(key.clone()))
     }
 
     /// A session that shares the connections of `ledger`.
     pub(crate) fn of_ledger(ledger: &Ledger, global: &GlobalArgs) -> Self {
         Self {
             genesis: Genesis::clone(&ledger.genesis),
-            key: ledger.key.clone(),
+            key: ledger.signer(),
             client: ledger.client.clone(),
             timeout: global.timeout,
             contacts: Vec::new(),
@@ -270,6 +277,10 @@ impl From<LinkedError> for CliError {
             LinkedError::Write(_, WriteError::Failed { reason, .. } | WriteError::RuleFailed { reason, .. }) => {
                 with(ExitKind::Rejected, reason.code(), "")
             }
+            LinkedError::Write(_, WriteError::Signer(cause)) => Self {
+                message,
+                ..cause.into()
+            },
             LinkedError::Write(_, WriteError::Unsigned(_)) | LinkedError::TooLarge => Self::usage(message),
             LinkedError::Intent(_) => Self::usage(message)
                 .hint("split the transaction, or give its keys a common {tag} to keep them on one shard"),

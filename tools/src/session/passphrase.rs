@@ -6,7 +6,7 @@
 use std::io::{IsTerminal, stdin};
 use std::path::Path;
 
-use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file::{self, KeyFileError};
 use zeroize::Zeroizing;
 
@@ -26,21 +26,6 @@ pub(crate) fn load_secret_key(path: &Path) -> Result<SecretKey, CliError> {
         None => return Err(KeyFileError::PassphraseNeeded { path: path.to_owned() }.into()),
     };
     Ok(key_file::read(path, Some(&passphrase))?)
-}
-
-/// Reads an argument that names a public key: 64 hex digits, a public key file, or a secret key file.
-pub(crate) fn public_key(text: &str) -> Result<PublicKey, CliError> {
-    if let Ok(key) = text.to_ascii_lowercase().parse() {
-        return Ok(key);
-    }
-    let path = Path::new(text);
-    if text.starts_with("ssh-") && text.contains(" AAAA") {
-        return Err(KeyFileError::OpenSshPublicKey { path: path.to_owned() }.into());
-    }
-    match key_file::read_public(path)? {
-        Some(key) => Ok(key),
-        None => Ok(load_secret_key(path)?.public()),
-    }
 }
 
 /// Gets the passphrase for a new key: from the environment, or by prompting twice.

@@ -4,6 +4,7 @@
 //! on, next to the genesis. On a development network, missing files and members are added. No other network is changed.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
@@ -16,6 +17,7 @@ use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::reconfigure::ChangeArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
+use crate::session::keys::SharedKey;
 use crate::session::{Session, passphrase};
 
 /// The folder with the senders' keys, next to the genesis.
@@ -33,7 +35,7 @@ pub(super) struct Senders<'a> {
 
 impl Senders<'_> {
     /// Returns the keys and names of `count` distinct members, after adding those that a development network lacks.
-    pub(super) fn ensure(&self, count: u32, output: Output) -> Result<(Vec<SecretKey>, Vec<String>), CliError> {
+    pub(super) fn ensure(&self, count: u32, output: Output) -> Result<(Vec<SharedKey>, Vec<String>), CliError> {
         let first = sender(self.session, self.membership)?;
         let (mut keys, mut new_members) = (vec![self.session.key.clone()], Vec::new());
         let mut names = vec![first.name.clone()];
@@ -59,7 +61,7 @@ impl Senders<'_> {
                 let text = format!("--senders {count}: a network has at most {MAX_MEMBERS} members");
                 return Err(CliError::usage(text).hint(format!("lower --senders to {}", keys.len())));
             }
-            keys.push(key);
+            keys.push(Arc::new(key));
         }
         if !new_members.is_empty() {
             self.add(&new_members, output)?;

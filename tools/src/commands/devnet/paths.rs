@@ -124,6 +124,7 @@ impl Devnet {
             network: Some(self.dir.clone()),
             contacts: Vec::new(),
             timeout: None,
+            connect_key: None,
         };
         self.session_with(&global)
     }
@@ -131,7 +132,7 @@ impl Devnet {
     /// Like [`Self::session`], with the user's options.
     pub(super) fn session_with(&self, global: &GlobalArgs) -> Result<Session, CliError> {
         let key = Some(self.dir.join(CLIENT_KEY_FILE));
-        let mut session = Session::open(global, &IdentityArgs { key })?;
+        let mut session = Session::open(&global.without_connect_key(), &IdentityArgs { key })?;
         if self.current.membership.nodes != self.genesis.membership().nodes {
             session.client = session.client_for(&self.current.membership)?;
         }

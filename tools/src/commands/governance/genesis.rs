@@ -13,9 +13,10 @@ use quipu_genesis::{GenesisDiagnostic, GenesisDocument, ceremony};
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use serde_json::{Value, json};
 
+use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
-use crate::session::passphrase;
+use crate::session::keys;
 
 /// Build a signed genesis from the organisations' public files (the genesis ceremony).
 #[derive(Debug, Subcommand)]
@@ -47,7 +48,7 @@ pub(crate) enum GenesisCommand {
 pub(crate) struct Sign {
     /// The genesis file; the signature is added to it.
     file: PathBuf,
-    /// The administrator's key file.
+    /// The administrator's key file, or agent:KEY.
     #[arg(long, value_name = "FILE", env = "QUIPU_KEY", hide_env_values = true)]
     key: PathBuf,
     /// The organisation to sign for (default: the one whose administrator has this key).
@@ -62,11 +63,11 @@ pub(crate) struct Check {
 }
 
 impl GenesisCommand {
-    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Organisation(organisation) => organisation.run(output),
             Self::New(new) => new.run(output),
-            Self::Sign(sign) => sign.run(output),
+            Self::Sign(sign) => sign.run(global, output),
             Self::Check(check) => check.run(output),
             Self::Show(show) => show.run(output),
         }
@@ -74,7 +75,7 @@ impl GenesisCommand {
 }
 
 impl Sign {
-    fn run(&self, output: Output) -> Result<(), CliError> {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let mut document = GenesisDocument::read(&self.file)?;
         let mut namespaces = document.membership.namespaces.iter();
         if namespaces.any(|listed| listed.name.as_str() == SYSTEM_NAMESPACE) {
@@ -82,7 +83,7 @@ impl Sign {
                 format!("not signed: a chain that lists the namespace '{SYSTEM_NAMESPACE}' can never be upgraded");
             return Err(CliError::general("not_signed", text).hint("create the genesis again without that namespace"));
         }
-        let key = passphrase::load_secret_key(&self.key)?;
+        let key = keys::load_signer(global, &self.key)?;
         let organisations = &document.membership.organisations;
         let key_owner = || organisations.iter().find(|entry| entry.key == key.public());
         let Some(organisation) = self
@@ -98,10 +99,13 @@ impl Sign {
             return Err(CliError::general("not_signed", text)
                 .hint("pass the key file of an organisation's administrator with --key"));
         };
-        ceremony::sign(&mut document, &organisation, &key)?;
+        let network = network_id(&document);
+        keys::announce(&key, output, || {
+            format!("the genesis of network {}", network.as_deref().unwrap_or("?"))
+        });
+        ceremony::sign_with(&mut document, &organisation, &key)?;
         document.replace(&self.file)?;
         let missing = missing_signers(&document);
-        let network = network_id(&document);
         let text = if missing.is_empty() {
             format!(
                 "{organisation} has signed network {}; the genesis is complete",

@@ -1,4 +1,4 @@
-//! `key generate` and `key show`: key files of members and administrators.
+//! `key generate`, `key show` and `key agent`: keys of members and administrators.
 //!
 //! A secret key is written once, readable only by its owner, and never printed.
 
@@ -7,11 +7,16 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
+use quipu_ledger::display::escape_inline;
+use serde::Serialize;
 use serde_json::json;
 
+use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::session::passphrase;
+use crate::output::format::to_json;
+use crate::output::table::table;
+use crate::session::{keys, passphrase};
 
 /// Generate and inspect keys.
 #[derive(Debug, Subcommand)]
@@ -26,6 +31,11 @@ pub(crate) enum KeyCommand {
     /// The key is printed as 64 hex digits. For an encrypted file, the passphrase is taken from QUIPU_PASSPHRASE or
     /// prompted for.
     Show(Show),
+    /// List the keys in the ssh-agent that SSH_AUTH_SOCK names.
+    ///
+    /// Write agent:KEY in place of a member's or administrator's key file to sign with one of them. KEY is the 64 hex
+    /// digits listed here, or a public key file such as id_ed25519.pub. Only keys of the type ssh-ed25519 are usable.
+    Agent,
 }
 
 #[derive(Args, Debug)]
@@ -39,15 +49,16 @@ pub(crate) struct Generate {
 
 #[derive(Args, Debug)]
 pub(crate) struct Show {
-    /// The key file: a private key, or a public key as PEM or hex.
+    /// The key file: a private key, or a public key as PEM, hex or in OpenSSH's form.
     file: PathBuf,
 }
 
 impl KeyCommand {
-    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Generate(generate) => generate.run(output),
             Self::Show(show) => show.run(output),
+            Self::Agent => list_agent_keys(global, output),
         }
     }
 }
@@ -72,7 +83,11 @@ impl Generate {
 
 impl Show {
     fn run(&self, output: Output) -> Result<(), CliError> {
-        let (key, encrypted) = match key_file::read_public(&self.file)? {
+        let public = match keys::agent_public_key(&self.file) {
+            Some(key) => Some(key?),
+            None => key_file::read_public(&self.file)?,
+        };
+        let (key, encrypted) = match public {
             Some(key) => (key, false),
             None => (
                 passphrase::load_secret_key(&self.file)?.public(),
@@ -82,4 +97,42 @@ impl Show {
         let json = json!({"public": key.to_string(), "file": self.file, "encrypted": encrypted});
         output.data(&json, key)
     }
+}
+
+#[derive(Serialize)]
+struct AgentView {
+    keys: Vec<AgentKeyView>,
+}
+
+#[derive(Serialize)]
+struct AgentKeyView {
+    public: Option<String>,
+    r#type: String,
+    comment: String,
+    usable: bool,
+}
+
+fn list_agent_keys(global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+    let (mut rows, mut keys) = (table(&["key", "type", "comment"]), Vec::new());
+    for identity in keys::agent(global)?.identities()? {
+        let public = identity.key.map(|key| key.to_string());
+        let row = [
+            public.as_deref().unwrap_or("unusable"),
+            &identity.key_type,
+            &identity.comment,
+        ];
+        rows.add_row(row.map(|text| escape_inline(text.as_bytes())));
+        keys.push(AgentKeyView {
+            usable: public.is_some(),
+            public,
+            r#type: identity.key_type,
+            comment: identity.comment,
+        });
+    }
+    let text = if keys.is_empty() {
+        "the agent holds no keys, or is locked".to_owned()
+    } else {
+        rows.trim_fmt()
+    };
+    output.data(&to_json(AgentView { keys }), text)
 }

@@ -21,7 +21,7 @@ use crate::output::Output;
 use crate::output::table::table;
 use crate::records::RecordFileArgs;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::passphrase;
+use crate::session::keys;
 
 /// Manage members, the accounts that may send transactions: list, add, set roles, revoke, rotate keys.
 #[derive(Debug, Subcommand)]
@@ -60,7 +60,7 @@ pub(crate) struct Add {
     /// The member's name, unique in the network.
     #[arg(required_unless_present = "file")]
     name: Option<String>,
-    /// The member's public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
+    /// The member's public key: 64 hex digits, a public key file (PEM, hex or OpenSSH), or a private key file.
     #[arg(value_name = "FILE|HEX", required_unless_present = "file")]
     member_key: Option<String>,
     /// Add all members in this CSV or JSON file in one change. Its fields are name, key (hex, or a public key file)
@@ -111,7 +111,7 @@ pub(crate) struct Revoke {
 pub(crate) struct Rotate {
     /// The member's name.
     name: String,
-    /// The new public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
+    /// The new public key: 64 hex digits, a public key file (PEM, hex or OpenSSH), or a private key file.
     #[arg(value_name = "FILE|HEX")]
     member_key: String,
     #[command(flatten)]
@@ -136,7 +136,7 @@ impl MemberCommand {
                     Ok(())
                 }),
             Self::Rotate(rotate) => {
-                let key = passphrase::public_key(&rotate.member_key)?;
+                let key = keys::public_key(&rotate.member_key)?;
                 rotate
                     .asking
                     .request_change(global, output, async |membership, context| {
@@ -193,7 +193,7 @@ impl Add {
     }
 
     fn add_one(&self, global: &GlobalArgs, output: Output, name: &str, key: &str) -> Result<(), CliError> {
-        let key = passphrase::public_key(key)?;
+        let key = keys::public_key(key)?;
         self.asking
             .with_reuse(self.reuse)
             .request_change(global, output, async |membership, context| {

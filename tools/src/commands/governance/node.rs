@@ -235,7 +235,8 @@ impl Transfer {
         let keys = self.approving.keys(global)?;
         let key = keys.into_iter().next();
         let key = key.ok_or_else(|| CliError::usage("a leadership transfer needs an administrator's key"))?;
-        let session = Session::with_key(global, key)?;
+        // The node authorises the request by the key of the connection.
+        let session = Session::with_key(&global.without_connect_key(), key)?;
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         session.run(async {
             let mut current = FetchedMembership::read(&session.client, timeout).await?;

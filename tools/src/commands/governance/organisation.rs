@@ -17,7 +17,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::passphrase;
+use crate::session::keys;
 
 /// Manage organisations: list, add, remove, replace an administrator's key.
 #[derive(Debug, Subcommand)]
@@ -73,7 +73,7 @@ pub(crate) struct Remove {
 pub(crate) struct Rotate {
     /// The organisation's name.
     name: String,
-    /// The new administrator key: 64 hex digits, a public key file (PEM or hex), or a private key file.
+    /// The new administrator key: 64 hex digits, a public key file (PEM, hex or OpenSSH), or a private key file.
     #[arg(value_name = "FILE|HEX")]
     new_key: String,
     #[command(flatten)]
@@ -109,7 +109,7 @@ impl OrganisationCommand {
                     remove(membership, &removal.name)
                 }),
             Self::Rotate(rotate) => {
-                let key = passphrase::public_key(&rotate.new_key)?;
+                let key = keys::public_key(&rotate.new_key)?;
                 rotate
                     .asking
                     .request_change(global, output, async |membership, context| {

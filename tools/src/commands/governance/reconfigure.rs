@@ -29,7 +29,6 @@ use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_client::protocol::{ChangeRejection, RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_crypto::key::SecretKey;
 use quipu_crypto::random;
 use quipu_ledger::codec;
 use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
@@ -53,7 +52,8 @@ use crate::output::format::{read_duration, with_fields};
 use crate::rpc::chain_time;
 use crate::rpc::levels::{has_controls, read_governance};
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, passphrase, unexpected_response};
+use crate::session::keys::{SharedKey, load_signer};
+use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, unexpected_response};
 
 /// How often to poll for the change to take effect.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -83,20 +83,20 @@ pub(crate) struct ChangeArgs {
 /// The administrators who approve with this command.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ApprovalArgs {
-    /// Key file of an approving administrator; repeat for each one (default for a development network: its
+    /// Key file or agent:KEY of an approving administrator; repeat for each one (default for a development network: its
     /// administrator.key).
     #[arg(long = "administrator", value_name = "FILE")]
     administrators: Vec<PathBuf>,
 }
 
 impl ApprovalArgs {
-    /// Loads the administrators' secret keys. Fails if there is none.
-    pub(crate) fn keys(&self, global: &GlobalArgs) -> Result<Vec<SecretKey>, CliError> {
+    /// Loads the administrators' keys. Fails if there is none.
+    pub(crate) fn keys(&self, global: &GlobalArgs) -> Result<Vec<SharedKey>, CliError> {
         let default_key = global.network.as_ref().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
         let default_key = default_key.filter(|file| self.administrators.is_empty() && file.is_file());
         let files = self.administrators.iter().chain(&default_key);
         let keys = files
-            .map(|file| passphrase::load_secret_key(file))
+            .map(|file| load_signer(global, file))
             .collect::<Result<Vec<_>, _>>()?;
         if keys.is_empty() {
             return Err(CliError::usage("the change needs an administrator's approval")
@@ -194,7 +194,8 @@ impl ChangeArgs {
         }
         for (organisation, key) in approvers.organisations(&before.membership)? {
             for bundle in first.iter_mut().chain([&mut bundle]) {
-                bundle.approve(organisation, key);
+                bundle.announce(&before.membership, key, output);
+                bundle.approve_with(organisation, key)?;
             }
         }
         let other = approvers.better_session(session, &before.membership, &bundle)?;
@@ -329,8 +330,8 @@ impl Report {
     }
 }
 
-/// Secret keys of the approving administrators.
-pub(crate) struct Approvers(pub(crate) Vec<SecretKey>);
+/// Keys of the approving administrators.
+pub(crate) struct Approvers(pub(crate) Vec<SharedKey>);
 
 impl Approvers {
     /// The organisation of the first administrator.
@@ -348,16 +349,23 @@ impl Approvers {
         before: &Membership,
         bundle: &RequestBundle,
     ) -> Result<Option<Session>, CliError> {
-        let serves = |key: &SecretKey| match (&bundle.upgrade, &bundle.policy, &bundle.change) {
+        let serves = |key: &SharedKey| match (&bundle.upgrade, &bundle.policy, &bundle.change) {
             (None, None, Some(change)) => key_holder(&change.request.membership, &key.public()).is_some(),
             _ => before.member(&key.public()).is_some(),
         };
-        let other = self.0.iter().find(|key| !serves(&session.key) && serves(key));
-        other.map(|key| session.reopen_with(key)).transpose()
+        let connection_key = session.connection_key();
+        let has_connect_key = connection_key.public() != session.key.public();
+        match [&session.key].into_iter().chain(&self.0).find(|key| serves(key)) {
+            Some(key) if has_connect_key && serves(&connection_key) => {
+                Ok(Some(session.clone().signing_with(key.clone())))
+            }
+            Some(key) if !serves(&connection_key) => session.reopen_with(key).map(Some),
+            _ => Ok(None),
+        }
     }
 
     /// Each key with the name of the organisation that it administers.
-    pub(crate) fn organisations<'m>(&self, membership: &'m Membership) -> Result<Vec<(&'m str, &SecretKey)>, CliError> {
+    pub(crate) fn organisations<'m>(&self, membership: &'m Membership) -> Result<Vec<(&'m str, &SharedKey)>, CliError> {
         let named = self.0.iter().map(|key| {
             let organisation = membership
                 .organisations
@@ -422,7 +430,7 @@ async fn submit_change(
     )
     .await;
     client.close().await;
-    let removes_own_key = key_holder(&signed.request.membership, &session.key.public()).is_none();
+    let removes_own_key = key_holder(&signed.request.membership, &session.connection_key().public()).is_none();
     let lacks_approvals =
         u32::try_from(signed.approvals.len()).is_ok_and(|have| have < before.membership.parameters.approvals);
     match outcome {

@@ -119,7 +119,8 @@ impl Sign {
         let approvers = Approvers(self.approving.keys(global)?);
         let before = request.membership().clone();
         for (organisation, key) in approvers.organisations(&before)? {
-            request.signed.approve(organisation, key);
+            request.signed.announce(&before, key, output);
+            request.signed.approve_with(organisation, key)?;
         }
         request.replace_bundle(&self.file, &reconfigure::request_file_header(&request))?;
         if let Some(key) = approvers.0.first() {
@@ -132,12 +133,16 @@ impl Sign {
         let mut request = RequestFile::<SignedRecovery>::read(&self.file)?;
         let approvers = Approvers(self.approving.keys(global)?);
         let (before, hash) = (request.membership().clone(), request.signed.id());
-        let approvals = &mut request.signed.approvals;
         for (organisation, key) in approvers.organisations(&before)? {
+            request.signed.announce(&before, key, output);
+            let approvals = &mut request.signed.approvals;
             approvals.retain(|(name, _)| name != organisation);
-            approvals.push((organisation.to_owned(), key.sign(&hash)));
+            approvals.push((organisation.to_owned(), key.sign_hash(&hash)?));
         }
-        approvals.sort_by(|(left, _), (right, _)| left.cmp(right));
+        request
+            .signed
+            .approvals
+            .sort_by(|(left, _), (right, _)| left.cmp(right));
         request.replace(&self.file, &reconfigure::request_file_header(&request))?;
         print_request(&request, output)
     }

@@ -243,7 +243,7 @@ async fn compare_shards(routed: &Shards, global: &GlobalArgs, output: Output) ->
 }
 
 async fn read_shard_set(ledgers: &Ledgers, global: &GlobalArgs) -> Result<Option<ShardSet>, CliError> {
-    let keys = Vec::from_iter(ledgers.known().into_iter().map(|ledger| ledger.key));
+    let keys = Vec::from_iter(ledgers.known().into_iter().map(|ledger| ledger.connection_key()));
     let first = ledgers.first();
     ShardSet::read(&Session::of_ledger(first, global), &keys, first.timeout).await
 }

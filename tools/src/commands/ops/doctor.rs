@@ -17,7 +17,7 @@ use quipu_node::passphrase::PassphraseArgs;
 use quipu_node::start;
 use serde_json::{Value, json};
 
-use crate::args::{IdentityArgs, path_parser};
+use crate::args::{GlobalArgs, IdentityArgs, path_parser};
 use crate::error::{CliError, UPGRADE_HINT};
 use crate::output::Output;
 use crate::session::ledgers::shard_dirs;
@@ -106,8 +106,8 @@ impl DiagnosisStatus {
 }
 
 impl Doctor {
-    pub(crate) fn run(&self, output: Output) -> Result<(), CliError> {
-        let diagnoses = self.run_checks(self.passphrase.read(!output.is_json())?.as_deref())?;
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let diagnoses = self.run_checks(global, self.passphrase.read(!output.is_json())?.as_deref())?;
         let failed = diagnoses
             .iter()
             .filter(|diagnosis| diagnosis.status == DiagnosisStatus::Failed)
@@ -125,13 +125,13 @@ impl Doctor {
         Err(CliError::general("not_well", text).hint("each failed check suggests a fix"))
     }
 
-    fn run_checks(&self, passphrase: Option<&str>) -> Result<Vec<Diagnosis>, CliError> {
+    fn run_checks(&self, global: &GlobalArgs, passphrase: Option<&str>) -> Result<Vec<Diagnosis>, CliError> {
         if !self.dir.is_dir() {
             let text = format!("{}: there is no such directory", self.dir.display());
             return Err(CliError::usage(text).hint("pass the directory created by `quipu-node init`"));
         }
         if !shard_dirs(&self.dir).is_empty() {
-            return shards::check_development_network(&self.dir, &self.identity);
+            return shards::check_development_network(&self.dir, global, &self.identity);
         }
         let prepared = start::prepare(&self.dir, passphrase);
         let mut diagnoses = vec![match &prepared {
@@ -156,7 +156,13 @@ impl Doctor {
         if let Ok(prepared) = &prepared {
             diagnoses.extend(archive::run_check(prepared, passphrase, running));
             diagnoses.extend(disk::run_checks(prepared, running));
-            diagnoses.extend(peers::run_checks(prepared, passphrase, running, &self.identity)?);
+            diagnoses.extend(peers::run_checks(
+                prepared,
+                passphrase,
+                running,
+                global,
+                &self.identity,
+            )?);
         }
         Ok(diagnoses)
     }

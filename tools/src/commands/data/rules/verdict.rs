@@ -132,7 +132,7 @@ impl Try {
                 let ledger = ledgers.get(network).await?;
                 let report = ledger
                     .client
-                    .try_rules(ledger.key.public(), &stored, replaced, &earlier, timeout)
+                    .try_rules(ledger.signer().public(), &stored, replaced, &earlier, timeout)
                     .await?;
                 runs.push((stored, report));
             }

@@ -206,14 +206,15 @@ impl ShardRouter {
                 // If this fails, the ledger refuses the record for its undeclared read.
                 None => ledger
                     .client
-                    .declare_reads(ledger.key.public(), &stored, timeout)
+                    .declare_reads(ledger.signer().public(), &stored, timeout)
                     .await
                     .unwrap_or_default(),
             };
-            let transaction = match saved.take() {
-                Some(attempt) => attempt.sign(stored, &ledger.key)?,
-                None => signer.sign([stored, reads].concat(), Vec::new())?,
+            let sign = || match saved.take() {
+                Some(attempt) => attempt.sign(stored, &ledger.signer()),
+                None => signer.sign([stored, reads].concat(), Vec::new()),
             };
+            let transaction = signer.in_turn(sign).await?;
             if let Some(journal) = self.journal.as_ref().filter(|_| is_new) {
                 journal.add_attempt(record, &transaction).await?;
             }

@@ -84,7 +84,7 @@ pub(crate) struct Import {
     expires_in: Option<Duration>,
     #[command(flatten)]
     wait: WaitArgs,
-    /// The key file of a member (default for a development network: its client.key).
+    /// The key file of a member, or agent:KEY (default for a development network: its client.key).
     #[arg(long, value_name = "FILE", value_parser = path_parser(), env = "QUIPU_KEY", hide_env_values = true)]
     identity: Option<PathBuf>,
 }
@@ -208,7 +208,7 @@ impl Import {
         let open = |path: &PathBuf| {
             let subject = Subject {
                 shards: shards.ring().all_ledgers().collect(),
-                digest: self.digest(input, shards.ledgers().first().key.public())?,
+                digest: self.digest(input, shards.ledgers().first().signer().public())?,
                 records: report.records,
             };
             // Waiting for a certificate needs each shard's last transaction.

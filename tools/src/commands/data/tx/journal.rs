@@ -13,7 +13,7 @@ use std::sync::Arc;
 use hex::FromHex;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs};
-use quipu_crypto::key::SecretKey;
+use quipu_crypto::signer::KeySigner;
 use quipu_ledger::atomic_file::sync_dir_if_possible;
 use quipu_ledger::codec;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
@@ -70,7 +70,7 @@ pub(super) struct Journal {
 
 impl Attempt {
     /// The attempt's transaction. Fails if `operations` or `key` give another one.
-    pub(super) fn sign(&self, operations: Vec<Operation>, key: &SecretKey) -> Result<SignedTransaction, CliError> {
+    pub(super) fn sign(&self, operations: Vec<Operation>, key: &dyn KeySigner) -> Result<SignedTransaction, CliError> {
         let body = TransactionBody {
             version: TRANSACTION_VERSION,
             network: self.network,
@@ -80,7 +80,7 @@ impl Attempt {
             operations: [operations, self.reads.clone()].concat(),
             memo: Vec::new(),
         };
-        let signed = Some(SignedTransaction::sign(body, key)?).filter(|signed| signed.id().0 == self.id);
+        let signed = Some(SignedTransaction::sign_with(body, key)?).filter(|signed| signed.id().0 == self.id);
         signed.ok_or_else(|| {
             CliError::general(
                 "resume",

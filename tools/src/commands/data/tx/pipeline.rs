@@ -45,6 +45,8 @@ const MAX_IN_FLIGHT: usize = 1024;
 const MAX_SIGNED_AHEAD: usize = 4096;
 /// Maximum number of transactions signed and saved in one batch.
 const SIGN_BATCH_SIZE: usize = 512;
+/// The same for a key in an agent, which may be so slow that a full batch would expire before it is sent.
+const AGENT_BATCH_SIZE: usize = 8;
 /// Maximum number of failures reported individually.
 const MAX_REPORTED_FAILURES: usize = 5;
 
@@ -170,6 +172,11 @@ impl BulkSubmitter {
 impl BulkRun<'_> {
     async fn drive(&mut self, incoming: &mut mpsc::Receiver<Result<BulkItem, CliError>>) {
         let mut has_more = true;
+        let batch_size = if self.submitter.signer.uses_agent() {
+            AGENT_BATCH_SIZE
+        } else {
+            SIGN_BATCH_SIZE
+        };
         while (self.failure.is_none() && (has_more || self.order.len() > 0)) || !self.in_flight.is_empty() {
             let can_receive = has_more && self.failure.is_none() && self.order.len() < MAX_SIGNED_AHEAD;
             let mut batch = Vec::new();
@@ -180,7 +187,7 @@ impl BulkRun<'_> {
                         self.on_task_finished(joined);
                     }
                 }
-                count = incoming.recv_many(&mut batch, SIGN_BATCH_SIZE), if can_receive => has_more = count > 0,
+                count = incoming.recv_many(&mut batch, batch_size), if can_receive => has_more = count > 0,
                 else => {}
             }
             if let Err(failure) = self.enqueue_batch(batch) {

@@ -2,7 +2,7 @@
 //!
 //! Only the public halves of key files are used. An invalid file is not written.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quipu_genesis::{NodeFile, OrganisationFile};
@@ -11,14 +11,14 @@ use serde_json::json;
 
 use crate::error::CliError;
 use crate::output::Output;
-use crate::session::passphrase::public_key;
+use crate::session::keys::{AGENT_PREFIX, public_key};
 
 /// Write an organisation's public file, for the genesis or `organisation add`: its administrator, members and nodes.
 #[derive(Args, Debug)]
 pub(crate) struct OrganisationArgs {
     /// The organisation's name, unique in the network.
     name: String,
-    /// The administrator's public key: 64 hex digits, a public key file (PEM or hex), or a private key file.
+    /// The administrator's public key: 64 hex digits, a public key file (PEM, hex or OpenSSH), or a private key file.
     #[arg(long, value_name = "FILE|HEX")]
     administrator: String,
     /// A member that may send transactions, with optional roles: NAME=KEY or NAME=KEY:ROLE,ROLE. KEY has the same forms
@@ -79,6 +79,11 @@ fn parse_member_option(member: &str) -> Result<(&str, &str, Vec<&str>), CliError
         CliError::usage(format!("--member '{member}' is not NAME=KEY or NAME=KEY:ROLE,ROLE"))
             .hint("for example --member clerk=clerk.key:writer")
     })?;
-    let (key, roles) = rest.rsplit_once(':').unwrap_or((rest, ""));
+    // `agent:writer` is the file `agent` with a role if that file exists.
+    let is_prefix = |key: &str| AGENT_PREFIX.strip_suffix(':') == Some(key) && !Path::new(key).is_file();
+    let (key, roles) = rest
+        .rsplit_once(':')
+        .filter(|(key, _)| !is_prefix(key))
+        .unwrap_or((rest, ""));
     Ok((name, key, roles.split(',').filter(|role| !role.is_empty()).collect()))
 }

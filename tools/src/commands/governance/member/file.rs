@@ -15,6 +15,7 @@ use super::{RolesError, read_roles};
 use crate::commands::governance::reconfigure::{key_holder, printable};
 use crate::error::CliError;
 use crate::records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
+use crate::session::keys::parse_public;
 
 /// Maximum length of a field's value, in bytes. It is enough for a member's maximum number of roles, and for any path.
 const MAX_FIELD_BYTES: usize = 8 * 1024;
@@ -186,17 +187,17 @@ fn read_fields(row: Row) -> Result<BTreeMap<&'static str, String>, MemberRowErro
     Ok(fields)
 }
 
-/// Reads hex digits or a public key file. The members file may come from another party, so it is not allowed to refer
-/// to a private key.
+/// Reads hex digits, OpenSSH's line or a public key file. The members file may come from another party, so it is not
+/// allowed to refer to a private key.
 fn read_key(text: &str, dir: &Path) -> Result<PublicKey, MemberRowError> {
     let path = dir.join(text);
-    let key = match text.to_ascii_lowercase().parse::<PublicKey>() {
-        Ok(key) => key,
-        Err(_) if text.is_empty() => return Err(MemberRowError::NoKey),
-        Err(_) if !path.is_file() => {
+    let key = match parse_public(text) {
+        Some(key) => key,
+        None if text.is_empty() => return Err(MemberRowError::NoKey),
+        None if !path.is_file() => {
             return Err(MemberRowError::UnknownKey(text.to_owned()));
         }
-        Err(_) => key_file::read_public(&path)
+        None => key_file::read_public(&path)
             .map_err(MemberRowError::KeyFile)?
             .ok_or_else(|| MemberRowError::PrivateKey(text.to_owned()))?,
     };

@@ -8,13 +8,12 @@ use std::time::Duration;
 use clap::Args;
 use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_client::linked::Ledger;
-use quipu_crypto::key::SecretKey;
 use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest};
 use serde_json::{Value, json};
 
 use super::bundle::submit_bundle;
 use super::summary::RequestSummary;
-use super::{Goal, Inheritance, await_stable_membership, request_file_header, unapproved_change};
+use super::{DescribeRequest as _, Goal, Inheritance, await_stable_membership, request_file_header, unapproved_change};
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
@@ -22,7 +21,8 @@ use crate::output::format::read_duration;
 use crate::rpc::chain_time;
 use crate::rpc::levels::read_governance;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{ADMINISTRATOR_KEY_FILE, Session, passphrase};
+use crate::session::keys::{SharedKey, load_signer};
+use crate::session::{ADMINISTRATOR_KEY_FILE, Session};
 
 /// The actions that each ledger needs, in the order in which they are sent.
 pub(crate) type ActionPlan = Vec<(Ledger, Vec<GovernanceAction>)>;
@@ -31,7 +31,7 @@ pub(crate) type ActionPlan = Vec<(Ledger, Vec<GovernanceAction>)>;
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ActionArgs {
     /// Key file of an approving administrator, of any of the ledgers; repeat for each one (default for development
-    /// networks: their administrator.key).
+    /// networks: their administrator.key). For a key in the ssh-agent, write agent:KEY.
     #[arg(long = "administrator", value_name = "FILE")]
     administrators: Vec<PathBuf>,
     /// Write the request to this file instead of sending it or, if there are several, to this new directory. Other
@@ -96,7 +96,7 @@ impl ActionArgs {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<Requested, CliError> {
-        let (keys, mut prepared) = (self.keys(dirs)?, Vec::new());
+        let (keys, mut prepared) = (self.keys(dirs, global)?, Vec::new());
         // A new shard has the others' members before their rings let buckets move to it.
         plan.sort_by_key(|(ledger, _)| self.inheritance_of(ledger).is_none());
         plan.retain(|(ledger, actions)| !actions.is_empty() || self.inheritance_of(ledger).is_some());
@@ -149,11 +149,11 @@ impl ActionArgs {
         self.inheritance.as_deref().filter(|it| it.network == ledger.network())
     }
 
-    fn keys(&self, dirs: &[PathBuf]) -> Result<Vec<SecretKey>, CliError> {
+    fn keys(&self, dirs: &[PathBuf], global: &GlobalArgs) -> Result<Vec<SharedKey>, CliError> {
         let defaults = dirs.iter().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
         let defaults = defaults.filter(|file| self.administrators.is_empty() && file.is_file());
         let files = self.administrators.iter().cloned().chain(defaults);
-        files.map(|file| passphrase::load_secret_key(&file)).collect()
+        files.map(|file| load_signer(global, &file)).collect()
     }
 
     /// One approved request for each action. The first also has the upgrade that they need.
@@ -161,7 +161,7 @@ impl ActionArgs {
         &self,
         ledger: Ledger,
         actions: Vec<GovernanceAction>,
-        keys: &[SecretKey],
+        keys: &[SharedKey],
         global: &GlobalArgs,
         output: Output,
     ) -> Result<Vec<Prepared>, CliError> {
@@ -209,13 +209,14 @@ impl ActionArgs {
             bundles.push(bundle);
         }
         let approve = |mut bundle: RequestBundle| {
-            approvers
-                .iter()
-                .for_each(|(organisation, key)| bundle.approve(organisation, key));
+            for (organisation, key) in &approvers {
+                bundle.announce(&before.membership, key, output);
+                bundle.approve_with(organisation, *key)?;
+            }
             let (ledger, before) = (ledger.clone(), before.clone());
-            Prepared { ledger, before, bundle }
+            Ok(Prepared { ledger, before, bundle })
         };
-        Ok(bundles.into_iter().map(approve).collect())
+        bundles.into_iter().map(approve).collect()
     }
 }
 

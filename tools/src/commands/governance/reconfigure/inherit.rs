@@ -87,7 +87,7 @@ impl Inheritance {
             network,
             level: model.governance.level,
             policies,
-            revokes_sender: after.member(&ledger.key.public()).is_none(),
+            revokes_sender: after.member(&ledger.signer().public()).is_none(),
             membership: Some(after).filter(|after| *after != before),
         })
     }

@@ -19,6 +19,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::output::rules::{bypass_warnings, counted, to_toml};
+use crate::session::keys::{SharedKey, announce};
 
 /// The content of a request file, which can be described as text.
 pub(crate) trait DescribeRequest {
@@ -34,6 +35,14 @@ pub(crate) trait DescribeRequest {
 
     /// Each hash that administrators sign, with its approvals. The last hash identifies the request.
     fn signed_hashes(&self) -> Vec<(Hash, &[(String, Signature)])>;
+
+    /// Shows the request before a key in the agent signs it.
+    fn announce(&self, before: &Membership, key: &SharedKey, output: Output) {
+        announce(key, output, || {
+            let warnings = self.warnings(before).into_iter().map(|text| format!("warning: {text}"));
+            Vec::from_iter(self.changes(before).into_iter().chain(warnings)).join("\n")
+        });
+    }
 
     /// The hash that identifies the request.
     fn id(&self) -> Hash {

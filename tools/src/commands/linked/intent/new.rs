@@ -25,6 +25,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::format::{read_duration, read_namespace};
 use crate::output::{Output, describe};
 use crate::rpc::chain_time;
+use crate::session::keys::parse_public;
 use crate::session::ledgers::{LedgerArgs, find_ledger};
 use crate::session::{READ_TIMEOUT, Session, genesis_of};
 
@@ -232,7 +233,7 @@ fn member_key(ledger: &Ledger, membership: &Membership, text: &str) -> Result<Pu
     let found = membership
         .members
         .iter()
-        .find(|member| member.name == text || member.key.to_string() == text);
+        .find(|member| member.name == text || Some(member.key) == parse_public(text));
     found.map(|member| member.key).ok_or_else(|| {
         let text = format!(
             "ledger '{}' has no member '{}'",

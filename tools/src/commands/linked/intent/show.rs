@@ -27,6 +27,7 @@ use crate::output::intents::{intent_json, intent_lines};
 use crate::output::json::with_detail;
 use crate::rpc::refusal::cause_text;
 use crate::rpc::shards::{Rings, with_shard};
+use crate::session::keys::announce;
 use crate::session::ledgers::LedgerArgs;
 use crate::session::{READ_TIMEOUT, signing_key};
 
@@ -113,7 +114,7 @@ pub(super) async fn refusing_rule(
 impl Sign {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let (mut signed, key) = (file::read(&self.file)?, signing_key(global, &self.ledgers.identity)?);
-        if !signed.sign(&key) {
+        if !signed.intent.signers().contains(&key.public()) {
             let text = format!("{} is not a signer of this intent", key.public());
             return Err(
                 CliError::usage(text).hint("`quipu intent show` lists the signers; pass the key of one with --key")
@@ -124,9 +125,10 @@ impl Sign {
             return Err(CliError::refused(Detail::IntentExpired, text).hint("write a new one with `quipu intent new`"));
         }
         let names = self.ledgers.names(global)?;
-        let (json, text) = describe(&signed, &|network| {
-            names.get(&network).cloned().unwrap_or_else(|| network.to_string())
-        });
+        let name = |network: NetworkId| names.get(&network).cloned().unwrap_or_else(|| network.to_string());
+        announce(&key, output, || intent_lines(&signed.intent, &name));
+        signed.sign_with(&key)?;
+        let (json, text) = describe(&signed, &name);
         file::write(&self.file, &signed, &text, true)?;
         output.done(&json, text, "the intent was signed")
     }

@@ -32,7 +32,7 @@ pub(crate) struct Create {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// The key file of the administrator of the organisation that runs the node (default for a development network: its
-    /// administrator.key).
+    /// administrator.key), or agent:KEY.
     #[arg(long, value_name = "FILE", value_parser = path_parser(), env = "QUIPU_KEY", hide_env_values = true)]
     key: Option<PathBuf>,
 }
@@ -40,7 +40,8 @@ pub(crate) struct Create {
 impl Create {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let identity = IdentityArgs { key: self.key.clone() };
-        let session = Session::open_as(global, &identity, ADMINISTRATOR_KEY_FILE)?;
+        // The node authorises the request by the key of the connection.
+        let session = Session::open_as(&global.without_connect_key(), &identity, ADMINISTRATOR_KEY_FILE)?;
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         session.run(async {
             let (membership, client) = FetchedMembership::read_or_genesis(&session, NODE_PROBE_TIMEOUT).await?;

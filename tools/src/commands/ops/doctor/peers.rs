@@ -14,7 +14,7 @@ use quipu_node::config::KEY_FILE;
 use quipu_node::start::PreparedNode;
 
 use super::{Diagnosis, links, shards};
-use crate::args::IdentityArgs;
+use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::format::time_text;
 use crate::output::tolerance::Tolerance;
@@ -41,6 +41,7 @@ pub(super) fn run_checks(
     prepared: &PreparedNode,
     passphrase: Option<&str>,
     running: bool,
+    global: &GlobalArgs,
     identity: &IdentityArgs,
 ) -> Result<Vec<Diagnosis>, CliError> {
     let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
@@ -104,6 +105,7 @@ pub(super) fn run_checks(
         diagnoses.extend(shards::check_node(
             &prepared.dir,
             (&prepared.genesis, key, contacts),
+            global,
             identity,
         )?);
     }

@@ -1,6 +1,7 @@
 //! The check of `doctor` on a sharded network: whether the shards agree on their members, settings and buckets.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::SeedNode;
@@ -8,21 +9,24 @@ use quipu_crypto::key::SecretKey;
 use quipu_genesis::Genesis;
 
 use super::Diagnosis;
-use crate::args::IdentityArgs;
+use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::agreement;
 use crate::error::CliError;
 use crate::rpc::shard_set::ShardSet;
+use crate::session::keys::{SharedKey, load_signer};
 use crate::session::ledgers::shard_dirs;
-use crate::session::{
-    ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE, Session, missing_key_error, passphrase, read_genesis,
-};
+use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE, Session, missing_key_error, read_genesis};
 
 const CHECK: &str = "shards";
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Compares the shards of the development network in `root`, through the first that responds.
-pub(super) fn check_development_network(root: &Path, identity: &IdentityArgs) -> Result<Vec<Diagnosis>, CliError> {
-    let keys = member_keys(identity, root)?;
+pub(super) fn check_development_network(
+    root: &Path,
+    global: &GlobalArgs,
+    identity: &IdentityArgs,
+) -> Result<Vec<Diagnosis>, CliError> {
+    let keys = member_keys(global, identity, root)?;
     let mut found = Ok(Vec::new());
     for dir in shard_dirs(root) {
         let key = keys.first().cloned().ok_or_else(missing_key_error)?;
@@ -44,35 +48,37 @@ pub(super) fn check_development_network(root: &Path, identity: &IdentityArgs) ->
 pub(super) fn check_node(
     dir: &Path,
     (genesis, node_key, contacts): (&Genesis, SecretKey, &[SeedNode]),
+    global: &GlobalArgs,
     identity: &IdentityArgs,
 ) -> Result<Vec<Diagnosis>, CliError> {
-    let session = Session::connect(genesis.clone(), node_key, contacts.to_vec(), None)?;
+    let session = Session::connect(genesis.clone(), Arc::new(node_key), contacts.to_vec(), None)?;
     session.run(async {
-        // A member's key may need a passphrase, so it is loaded only for a shard.
+        // A member's key may need a so it is loaded only for a shard.
         if !ShardSet::is_shard(&session, TIMEOUT).await {
             return Ok(Vec::new());
         }
-        let compared = async { compare(&session, &member_keys(identity, &dir.join(".."))?).await };
+        let compared = async { compare(&session, &member_keys(global, identity, &dir.join(".."))?).await };
         Ok(compared
             .await
             .unwrap_or_else(|error| vec![Diagnosis::warning(CHECK, error.message, error.hint)]))
     })
 }
 
-/// The key of `--key`, or else those of the development network in `dir`. Other shards refuse a node's key.
-fn member_keys(identity: &IdentityArgs, dir: &Path) -> Result<Vec<SecretKey>, CliError> {
-    if let Some(file) = identity.key.as_ref().filter(|file| !file.as_os_str().is_empty()) {
-        return Ok(vec![passphrase::load_secret_key(file)?]);
+/// The given key, or else those of the development network in `dir`. Other shards refuse a node's key.
+fn member_keys(global: &GlobalArgs, identity: &IdentityArgs, dir: &Path) -> Result<Vec<SharedKey>, CliError> {
+    let given = global.connect_key.as_ref().or(identity.key.as_ref());
+    if let Some(file) = given.filter(|file| !file.as_os_str().is_empty()) {
+        return Ok(vec![load_signer(global, file)?]);
     }
     let files = [ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE].map(|name| dir.join(name));
     let files = files
         .iter()
         .rev()
         .filter(|file| file.is_file() && dir.join(GENESIS_FILE).is_file());
-    files.map(|file| passphrase::load_secret_key(file)).collect()
+    files.map(|file| load_signer(global, file)).collect()
 }
 
-async fn compare(session: &Session, keys: &[SecretKey]) -> Result<Vec<Diagnosis>, CliError> {
+async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>, CliError> {
     use super::DiagnosisStatus::{Failed, Warning};
 
     let Some(shards) = ShardSet::read(session, keys, TIMEOUT).await? else {

@@ -196,7 +196,9 @@ impl<'s> Importer<'s> {
                     let reads = client.declare_reads(sender, &operations, timeout).await?;
                     // An id pays once, so a repeated import need not sign the same transactions.
                     let declared = DeclaredReads::after(&operations);
-                    let transaction = signer.sign([operations, reads].concat(), memo)?;
+                    let transaction = signer
+                        .in_turn(|| signer.sign([operations, reads].concat(), memo))
+                        .await?;
                     let signer = Some((&*signer, declared));
                     submit_past_locks(&client, &transaction, signer, timeout, true, async |_| Ok(())).await
                 };

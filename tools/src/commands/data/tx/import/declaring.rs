@@ -39,7 +39,7 @@ type Evaluated = (BulkItem, Result<DryRun, CliError>);
 
 impl Declaring {
     pub(super) fn new(source: Source, ledger: Ledger, shards: Option<Shards>) -> Self {
-        let forecast = RuleForecast::new(ledger.key.public(), ledger.timeout);
+        let forecast = RuleForecast::new(ledger.signer().public(), ledger.timeout);
         Self {
             source,
             ledger,
