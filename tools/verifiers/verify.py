@@ -2,8 +2,9 @@
 """Checks what a Quipu network hands out, without any of its code: the export of a chain, a receipt, a state proof, or
 evidence.
 
-    verify.py export   FILE --genesis genesis.toml [--expect HEIGHT:HASH]
+    verify.py export   FILE --genesis genesis.toml [--expect HEIGHT:HASH] [--witnesses FILE --cosignatures FILE]
     verify.py receipt  FILE --genesis genesis.toml [--trust HEIGHT:HASH] [--max-age 1h]
+                            [--witnesses FILE [--cosignatures FILE]]
     verify.py proof    FILE --genesis genesis.toml [--trust HEIGHT:HASH] [--max-age 1h]
     verify.py evidence FILE --genesis genesis.toml
 
@@ -22,6 +23,7 @@ import bisect
 import contextlib
 import functools
 import hashlib
+import ipaddress
 import itertools
 import json
 import operator
@@ -3757,6 +3759,98 @@ def check_export(file, zero):
         before = name
 
 
+# --- Section 28: witnesses -------------------------------------------------------------------------------------------
+
+WitnessStatement = structure(network=hash32, witness=key32, height=u64, hash=hash32, time=u64)
+Cosignature = structure(key=key32, time=u64, signature=signature64)
+Cosignatures = structure(version=version1, network=hash32, height=u64, hash=hash32, entries=listing(Cosignature))
+WitnessPolicy = namedtuple("WitnessPolicy", "network threshold names")  # `names` maps each key to its witness's name
+Witnessed = namedtuple("Witnessed", "height hash signers policy")
+MAX_WITNESSES, MAX_COSIGNATURES_BYTES, MAX_WITNESS_POLICY_BYTES = 32, 4096, 2**20
+CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069]")
+
+
+def expect_fields(table: Any, required: set[str], optional: Container[str] = ()) -> None:
+    expect(isinstance(table, dict), "it is not a table")
+    for name in sorted(table.keys() - required):
+        expect(name in optional, f"the field {name[:64]!r} is unknown; correct its spelling or remove it")
+    expect(required <= table.keys(), f"it lacks {', '.join(sorted(required - table.keys()))}")
+
+
+def hex_field(table: dict[str, Any], name: str) -> bytes:
+    value = table[name]
+    expect(isinstance(value, str) and re.fullmatch("[0-9a-f]{64}", value), f"{name} must be 64 lower-case hex digits")
+    return bytes.fromhex(value)
+
+
+def is_address(address: object) -> bool:
+    pattern = r"(?:\[([0-9a-fA-F:.]+)\]|([0-9.]+)|([a-z0-9_.-]{1,253})):([1-9][0-9]{0,4})"
+    found = re.fullmatch(pattern, address) if isinstance(address, str) else None
+    if found is None or int(found[4]) > 65535:
+        return False
+    if found[3]:
+        return all(re.fullmatch("(?!-).{1,63}(?<!-)", label) for label in found[3].split("."))
+    try:
+        return int(ipaddress.IPv6Address(found[1]) if found[1] else ipaddress.IPv4Address(found[2])) != 0
+    except ValueError:
+        return False
+
+
+def read_witness(table: Any) -> tuple[bytes, str]:
+    """The key and the name in one `[[witness]]` table."""
+    expect_fields(table, {"name", "key"}, {"address"})
+    key, name = hex_field(table, "key"), table["name"]
+    is_name = isinstance(name, str) and 1 <= len(name.encode()) <= 64 and not CONTROL_CHARACTER.search(name)
+    expect(is_name, "name must be a string of 1 to 64 bytes without control characters")
+    expect(is_sound_key(key), "key is not a valid Ed25519 public key; check that it was copied correctly")
+    expect("address" not in table or is_address(table["address"]), "address must be like witness.example.org:7400")
+    return key, name
+
+
+def read_witness_policy(data: bytes) -> WitnessPolicy:
+    """Parses and validates a policy file."""
+    expect(len(data) <= MAX_WITNESS_POLICY_BYTES, f"it has more than {MAX_WITNESS_POLICY_BYTES} bytes")
+    try:
+        table = tomllib.loads(data.decode("utf-8-sig"))
+    except UnicodeDecodeError:
+        raise Wrong("it is not UTF-8 text; save it as UTF-8") from None
+    except (ValueError, RecursionError) as error:
+        raise Wrong(f"it is not valid TOML 1.0: {error}") from None
+    expect_fields(table, {"network", "threshold", "witness"})
+    threshold, witnesses = table["threshold"], table["witness"]
+    count = len(witnesses) if isinstance(witnesses, list) else 0
+    expect(1 <= count <= MAX_WITNESSES, f"it needs 1 to {MAX_WITNESSES} [[witness]] tables")
+    listed: dict[bytes, str] = {}
+    for number, witness in enumerate(witnesses, 1):
+        with about(f"witness {number}"):
+            key, name = read_witness(witness)
+            expect(key not in listed, "an earlier witness has the same key; remove the duplicate")
+            expect(name not in listed.values(), "an earlier witness has the same name; rename one")
+        listed[key] = name
+    is_majority = type(threshold) is int and count // 2 < threshold <= count
+    expect(is_majority, f"threshold must be an integer: more than half of the {count} witnesses, and at most all")
+    return WitnessPolicy(hex_field(table, "network"), threshold, listed)
+
+
+def check_cosignatures(data: bytes, policy: WitnessPolicy, network: bytes) -> Witnessed:
+    """The block that enough witnesses have cosigned. The caller must compare it with the receipt or the chain."""
+    cosigned = decode(Cosignatures, data, MAX_COSIGNATURES_BYTES)
+    expect(len(cosigned.entries) <= MAX_WITNESSES, "it has too many cosignatures")
+    expect(is_sorted([entry.key for entry in cosigned.entries]), "a witness is repeated, or the keys are not sorted")
+    for what, found in [("the witness policy is", policy.network), ("the cosignatures are", cosigned.network)]:
+        expect(found == network, f"{what} for network {found.hex()}, not for {network.hex()}")
+    valid = set()
+    for key, moment, signature in cosigned.entries:
+        statement = encode(WitnessStatement, (network, key, cosigned.height, cosigned.hash, moment))
+        if key in policy.names and verify(key, H("witness cosignature", statement), signature):
+            valid.add(key)
+    missing = ", ".join(name for key, name in policy.names.items() if key not in valid)
+    too_few = f"too few valid cosignatures: {len(valid)}, but the policy requires {policy.threshold}; none by {missing}"
+    expect(len(valid) >= policy.threshold, too_few)
+    signed = [name for key, name in policy.names.items() if key in valid]
+    return Witnessed(cosigned.height, cosigned.hash, signed, policy)
+
+
 # --- The command line -----------------------------------------------------------------------------------------------
 
 REASONS = {
@@ -3968,7 +4062,33 @@ def say_recoveries(blocks):
             say("recovered", words)
 
 
+def read_witnessed(options: argparse.Namespace, zero: bytes) -> Witnessed | None:
+    """Checks the files of `--witnesses` and `--cosignatures`. Returns None if no policy was given."""
+    if options.witnesses is None:
+        return None
+    with open(options.witnesses, "rb") as file, about(options.witnesses):
+        policy = read_witness_policy(file.read(MAX_WITNESS_POLICY_BYTES + 1))
+    path = f"{options.file}.cosignatures" if options.cosignatures is None else options.cosignatures
+    try:
+        with open(path, "rb") as file, about(path):
+            return check_cosignatures(file.read(MAX_COSIGNATURES_BYTES + 1), policy, read_block(zero).header.network)
+    except OSError as error:
+        raise Wrong(f"{path}: {error.strerror}; name the file of cosignatures with --cosignatures") from None
+
+
+def expect_witnessed(witnessed: Witnessed, block: Any) -> None:
+    cosigned, own = f"{witnessed.height}:{witnessed.hash.hex()}", f"{block.header.height}:{block.hash.hex()}"
+    expect(cosigned == own, f"the witnesses cosigned block {cosigned}, not block {own}")
+
+
+def say_witnessed(witnessed: Witnessed) -> None:
+    height, _, signed, policy = witnessed
+    count = f"{len(signed)} of {len(policy.names)} witnesses ({policy.threshold} needed)"
+    say("witnessed", f"block {height} by {count}: {', '.join(signed)}")
+
+
 def run_export(options, network, zero):
+    witnessed = read_witnessed(options, zero)
     with open(options.file, "rb") as file:
         chain = check_export(file, zero)
     height, _, tip = block_id(chain.last)
@@ -3976,6 +4096,9 @@ def run_export(options, network, zero):
         expected, block_hash = options.expect
         expect(expected <= height, f"it ends with block {height}, before block {expected}")
         expect(read_header(chain.headers[expected]).hash == block_hash, f"it has another block {expected}")
+    if witnessed is not None:
+        expect(witnessed.height <= height, f"it ends with block {height}, before witnessed block {witnessed.height}")
+        expect_witnessed(witnessed, read_header(chain.headers[witnessed.height]))
     say("verified", "ok")
     say("proven", f"all blocks and all their results follow from the genesis of {network} by every rule")
     say("tip", f"{height} {tip.hex()}, {date(chain.last.header.time)}")
@@ -3995,6 +4118,10 @@ def run_export(options, network, zero):
         signed = names(signers(chain.certificate, electorate_of(in_force)))
         say("certified", f"{chain.certificate.height}: up to there all is final, as a majority has signed: {signed}")
     say_recoveries(chain.memberships.values())
+    if witnessed is not None:
+        say_witnessed(witnessed)
+        later = height - witnessed.height
+        say("not witnessed", f"{later} later {'block' if later == 1 else 'blocks'}")
 
 
 def expect_recent(moment, max_age):
@@ -4013,6 +4140,9 @@ def run_receipt(options, _, zero):
             file.read(3 * 2**20 + 1), read_block(zero), options.trust
         )
     expect_recent(certified.header.time, options.max_age)
+    witnessed = read_witnessed(options, zero)
+    if witnessed is not None:
+        expect_witnessed(witnessed, certified)
     came = "was applied"
     if outcome[0] == "failed":
         reason, operation = outcome[1]
@@ -4026,6 +4156,8 @@ def run_receipt(options, _, zero):
     for operation in transaction.body.operations:
         say("operation", operation_text(*operation))
     say_certified(certified, signed, voters)
+    if witnessed is not None:
+        say_witnessed(witnessed)
 
 
 def run_proof(options, _, zero):
@@ -4107,7 +4239,15 @@ def read_arguments():
     for kind in (export, receipt, proof, evidence):
         kind.add_argument("file", help="what is checked")
         kind.add_argument("--genesis", required=True, metavar="FILE", help="the genesis file, from someone you trust")
-    return parser.parse_args()
+    for kind, what in [(export, "one of its blocks"), (receipt, "its block [default: RECEIPT.cosignatures]")]:
+        kind.add_argument("--witnesses", metavar="FILE", help="a policy of witnesses, enough of which must cosign")
+        kind.add_argument("--cosignatures", metavar="FILE", help=f"the cosignatures of {what}")
+    options = parser.parse_args()
+    if options.run is run_export and (options.witnesses is None) != (options.cosignatures is None):
+        export.error("--witnesses and --cosignatures must be given together")
+    if options.run is run_receipt and options.witnesses is None and options.cosignatures is not None:
+        receipt.error("--cosignatures needs --witnesses")
+    return options
 
 
 def main():

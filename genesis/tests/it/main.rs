@@ -16,3 +16,4 @@ mod document;
 mod golden;
 mod properties;
 mod rules;
+mod witness_policy;

@@ -51,3 +51,4 @@ mod sources;
 mod store;
 mod tampering;
 mod vectors;
+mod witness;

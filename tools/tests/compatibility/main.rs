@@ -54,3 +54,4 @@ mod released;
 #[path = "../run/mod.rs"]
 mod run;
 mod stores;
+mod witnesses;
