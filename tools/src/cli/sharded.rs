@@ -45,15 +45,18 @@ fn scope(command: &[&str]) -> Option<Scope> {
         | ["shard", "list" | "move" | "remove"]
         | ["relay" | "mirror"] => Scope::AllShards,
         ["get" | "scan" | "history"] | ["tx", "put" | "delete" | "apply" | "import"] | ["rules", "try"] => Scope::Keys,
-        ["node" | "block" | "link", _] | ["watch" | "top" | "bench"] | ["backup", "create"] | ["archive", "status"] => {
-            Scope::OneShard
-        }
+        ["node" | "block" | "link", _]
+        | ["watch" | "top" | "bench"]
+        | ["backup", "create"]
+        | ["archive", "status"]
+        | ["witness", "feed"] => Scope::OneShard,
         [
             "network" | "request" | "key" | "genesis" | "asset" | "owner" | "intent" | "shard",
             _,
         ]
         | ["receipt" | "evidence" | "proof" | "archive" | "backup", _]
         | ["rules", "eval" | "test"]
+        | ["witness", "get"]
         | ["doctor" | "verify" | "audit" | "export" | "import" | "completions" | "man"] => Scope::Unaffected,
         _ => return None,
     })

@@ -12,3 +12,4 @@ pub(crate) mod receipt;
 mod sharded_source;
 pub(crate) mod source;
 pub(crate) mod verify;
+pub(crate) mod witness;

@@ -13,6 +13,7 @@ mod roster;
 pub(crate) mod shards;
 mod status;
 mod up;
+mod witnesses;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use clap::{Args, Subcommand};
 use paths::{Devnet, DevnetNode};
 use peers::DevnetPeer;
 use process::DaemonFiles;
+use witnesses::{DevnetWitnesses, WitnessDaemon};
 
 pub(crate) use self::roster::follow_change;
 pub(crate) use self::up::start_shard;
@@ -64,7 +66,7 @@ pub(crate) enum NetworkCommand {
     ///
     /// Waits until the node responds and, if there is a leader, has caught up. Then prints the network's status.
     Start(Start),
-    /// Stop all nodes and archive peers of a development network.
+    /// Stop all nodes, archive peers and witnesses of a development network.
     ///
     /// A node that has not stopped after 15 seconds is killed. The data is kept, and `quipu network up` starts the
     /// nodes again.
@@ -89,7 +91,7 @@ pub(crate) struct Status {
 
 #[derive(Args, Debug)]
 pub(crate) struct Stop {
-    /// The name of the node or the archive peer, like node1 or peer1.
+    /// The name of the node or another process, like node1, peer1, witness1 or feeder.
     node: String,
     /// Kill the node with SIGKILL instead of shutting it down gracefully.
     #[arg(long)]
@@ -100,7 +102,7 @@ pub(crate) struct Stop {
 
 #[derive(Args, Debug)]
 pub(crate) struct Start {
-    /// The name of the node or the archive peer, like node1 or peer1.
+    /// The name of the node or another process, like node1, peer1, witness1 or feeder.
     node: String,
     #[command(flatten)]
     dir: DevnetArgs,
@@ -115,7 +117,8 @@ pub(crate) struct Down {
 impl NetworkCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::Up(up) => up.run(global, output),
+            // A development network is managed with its own keys.
+            Self::Up(up) => up.run(&global.without_connect_key(), output),
             Self::Status(args) => {
                 let global = args.dir.apply_to(global);
                 match global.network.as_deref().map(shards::shard_dirs) {
@@ -126,18 +129,31 @@ impl NetworkCommand {
             Self::Upgrade(upgrade) => upgrade.run(global, output),
             Self::Stop(args) => {
                 let devnet = args.dir.open_devnet(global)?;
-                let files = match devnet.peer(&args.node) {
-                    Some(peer) => peer.files(),
-                    None => devnet.node_to_stop(&args.node)?.files(),
-                };
-                stop(&devnet, &files, args.kill)?;
+                match (
+                    devnet.peer(&args.node),
+                    DevnetWitnesses::open(&devnet.dir).named(&args.node),
+                ) {
+                    (Some(peer), _) => stop(&devnet, &peer.files(), args.kill)?,
+                    (_, Some(daemon)) => stop(&devnet, &daemon.files(), args.kill)?,
+                    _ => {
+                        stop(&devnet, &devnet.node_to_stop(&args.node)?.files(), args.kill)?;
+                        restart_feeder(&devnet)?;
+                    }
+                }
                 status::show_after_stop(&devnet, output)
             }
             Self::Start(args) => {
                 let devnet = args.dir.open_devnet(global)?;
-                match devnet.peer(&args.node) {
-                    Some(peer) => start_peer(&devnet, peer, global, output)?,
-                    None => start(&devnet, devnet.node(&args.node)?, global)?,
+                match (
+                    devnet.peer(&args.node),
+                    DevnetWitnesses::open(&devnet.dir).named(&args.node),
+                ) {
+                    (Some(peer), _) => start_peer(&devnet, peer, &global.without_connect_key(), output)?,
+                    (_, Some(daemon)) => {
+                        require_stopped(&daemon.files())?;
+                        daemon.start(&devnet, global.timeout.unwrap_or(START_WAIT))?;
+                    }
+                    _ => start(&devnet, devnet.node(&args.node)?, global)?,
                 }
                 status::show(&devnet, output)
             }
@@ -234,6 +250,18 @@ fn start_peer(devnet: &Devnet, peer: &DevnetPeer, global: &GlobalArgs, output: O
     )
 }
 
+/// Restarts the feeder if it runs, so that it chooses a node again. A feeder does not fail over by itself.
+fn restart_feeder(devnet: &Devnet) -> Result<(), CliError> {
+    if let Some(feeder) = DevnetWitnesses::open(&devnet.dir)
+        .feeder
+        .filter(|feeder| feeder.pid.is_some())
+    {
+        stop(devnet, &feeder.files(), false)?;
+        feeder.start(devnet, START_WAIT)?;
+    }
+    Ok(())
+}
+
 fn require_stopped(daemon: &DaemonFiles) -> Result<(), CliError> {
     daemon.process()?.map_or(Ok(()), |process| {
         let text = format!("{} is already running as process {}", daemon.name, process.pid());
@@ -241,12 +269,16 @@ fn require_stopped(daemon: &DaemonFiles) -> Result<(), CliError> {
     })
 }
 
-/// Stops all nodes and archive peers concurrently, and kills those that do not stop in time.
+/// Stops all processes concurrently, and kills those that do not stop in time.
 fn down(devnet: &Devnet, output: Output) -> Result<(), CliError> {
     let _lock = devnet.lock()?;
     let mut running = Vec::new();
     let nodes = devnet.nodes.iter().chain(&devnet.unlisted).map(DevnetNode::files);
-    for node in nodes.chain(devnet.peers.iter().map(DevnetPeer::files)) {
+    let (peers, witnesses) = (
+        devnet.peers.iter().map(DevnetPeer::files),
+        DevnetWitnesses::open(&devnet.dir),
+    );
+    for node in nodes.chain(peers).chain(witnesses.all().map(WitnessDaemon::files)) {
         if let Some(process) = node.process()? {
             process.signal(false)?;
             running.push((node, process));

@@ -21,7 +21,7 @@ const MAX_DIRECTORY_ENTRIES: usize = 4096;
 #[derive(Args, Debug)]
 pub(crate) struct OfflineArgs {
     /// The file to verify.
-    file: PathBuf,
+    pub(crate) file: PathBuf,
     /// The genesis file, from a trusted source. For a receipt or a proof, it can also be a directory such as that of
     /// `network up --shards`: its genesis.toml and that of each subdirectory are then trusted.
     #[arg(long, value_name = "FILE")]

@@ -14,6 +14,7 @@ use quipu_ledger::display::escape_inline;
 use quipu_mirror::{FollowError, MirrorError, MirrorOptions, Target, VerifyError};
 use tokio::signal::unix::{SignalKind, signal};
 
+pub(super) use self::metrics::listen_error;
 use self::report::Reporter;
 use crate::args::GlobalArgs;
 use crate::args::archive::S3Args;

@@ -28,11 +28,12 @@ use serde_json::{Value, json};
 use self::compare::ComparisonReport;
 use self::source::ChainLocation;
 use super::sharded_source::{linked_hint, require_one_ledger, shard_line};
+use super::witness::Witnessed;
 use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ENVIRONMENT_HINT, ExitKind};
 use crate::output::Output;
-use crate::output::format::{read_block_ref, with_fields};
+use crate::output::format::{read_block_ref, to_json, with_fields};
 use crate::output::progress::Progress;
 use crate::rpc::queried_node::RemoteAccess;
 use crate::rpc::recoveries;
@@ -61,6 +62,12 @@ pub(crate) struct Verify {
     /// Directory to write evidence to if a node has misbehaved. Anyone with the genesis can verify the evidence.
     #[arg(long, value_name = "DIR")]
     evidence: Option<PathBuf>,
+    /// A witness policy, which the file of --cosignatures must satisfy.
+    #[arg(long, value_name = "FILE", requires = "cosignatures")]
+    witnesses: Option<PathBuf>,
+    /// Cosignatures from `quipu witness get`. The first source must contain their block, as with --expect.
+    #[arg(long, value_name = "FILE", requires = "witnesses")]
+    cosignatures: Option<PathBuf>,
     #[command(flatten)]
     identity: IdentityArgs,
     #[command(flatten)]
@@ -119,6 +126,9 @@ impl Verify {
             require_one_ledger(Path::new(source), linked_hint)?;
         }
         let genesis = read_genesis(&self.check.against.genesis)?;
+        let files = self.cosignatures.as_ref().zip(self.witnesses.as_ref());
+        let witnessed = files.map(|(file, policy)| Witnessed::read(file, policy, genesis.network_id(), None));
+        let witnessed = witnessed.transpose()?;
         let remote_access = || self.remote_access(&self.check, global);
         let archives = self.check.against.archives(&self.s3, &self.identity, global, output);
         let location = ChainLocation::resolve(&self.copy, &genesis, archives)?;
@@ -143,9 +153,20 @@ impl Verify {
         let comparison =
             other.map(|other| compare::compare(&location, &other, &remote_access, &genesis.block(), output));
         let comparison = comparison.transpose()?;
-        let audit = self.audit(&self.check, &location, global, output)?;
+        let audit = match &witnessed {
+            Some(witnessed) => self.audit_witnessed(witnessed, &location, global, output)?,
+            None => self.audit(&self.check, &location, global, output)?,
+        };
         let linked = self.audit_linked(genesis.network_id(), global, output)?;
         let (mut json, mut text) = (report_json(&audit), report_text(&audit));
+        if let Some(witnessed) = witnessed.filter(|_| audit.report.ok()) {
+            let later = audit.report.height.since(witnessed.block().0).to_string();
+            text += &format!("\n{witnessed}\nnot witnessed {later} later blocks");
+            json = with_fields(
+                json,
+                [("witnessed", to_json(witnessed)), ("not_witnessed", json!(later))],
+            );
+        }
         let comparison = comparison.map(|comparison| {
             ComparisonReport::new(comparison, &audit.report, &genesis.block(), self.evidence.as_deref())
         });
@@ -222,6 +243,33 @@ impl Verify {
                 Ok(verify::audit_blocks(blocks, genesis, options, progress)?)
             }),
         })
+    }
+
+    /// Verifies the source with the cosigned block as the expected one. The verifier takes one such block, so that of
+    /// `--expect` needs a second pass over the headers.
+    fn audit_witnessed(
+        &self,
+        witnessed: &Witnessed,
+        location: &ChainLocation,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<ChainAudit, CliError> {
+        let (mut check, block) = (self.check.clone(), witnessed.block());
+        let expected = check
+            .against
+            .expect
+            .replace(block)
+            .filter(|expected| *expected != block);
+        if expected.is_some() && matches!(location, ChainLocation::Export(file) if !file.is_file()) {
+            let text = "a pipe can be read only once, but --expect with --witnesses reads it twice";
+            return Err(CliError::usage(text).hint("save it to a file first"));
+        }
+        let mut audit = self.audit(&check, location, global, output)?;
+        if expected.is_some() && audit.report.ok() {
+            (check.against.expect, check.level, check.scratch) = (expected, LevelArg::Headers, None);
+            audit.report.findings = self.audit(&check, location, global, output)?.report.findings;
+        }
+        Ok(audit)
     }
 
     /// Verifies the copies of `--linked`. Returns each one's name and network id with the result.

@@ -19,7 +19,7 @@ use crate::session::archive::RingAccess;
 use crate::session::{CLIENT_KEY_FILE, GENESIS_FILE};
 
 /// The file in a peer's directory with its address, for UDP and for its metrics over TCP.
-const ADDRESS_FILE: &str = "address";
+pub(super) const ADDRESS_FILE: &str = "address";
 /// Small segments and short periods, so that a short chain is soon spread over the peers.
 const PEER_OPTIONS: [&str; 6] = ["--segment-blocks", "64", "--interval-ms", "250", "--max-size", "10GiB"];
 const ARCHIVE_INTERVAL_SECONDS: u32 = 2;

@@ -115,7 +115,8 @@ pub(crate) fn follow_change(files: &[PathBuf], replaced: Option<&str>, global: &
         record(
             &devnet,
             &session.run(FetchedMembership::read(&session.client, READ_TIMEOUT))?,
-        )
+        )?;
+        super::restart_feeder(&devnet)
     };
     if let Err(CliError { message, .. }) = follow() {
         output.note(format_args!(

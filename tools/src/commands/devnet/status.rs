@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 
 use super::paths::{Devnet, DevnetNode};
 use super::peers::{self, DevnetPeer};
+use super::witnesses::DevnetWitnesses;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
@@ -41,6 +42,7 @@ pub(super) struct NetworkOverview {
     nodes: Vec<NodeOverview>,
     /// The archive peers of a development network, with the id of each one's process.
     peers: Vec<(DevnetPeer, Option<u32>)>,
+    witnesses: DevnetWitnesses,
     /// The forced recoveries in the chain, as reported by a node.
     recoveries: Vec<RecoverySummary>,
 }
@@ -82,6 +84,7 @@ pub(super) fn run(global: &GlobalArgs, identity: &IdentityArgs, output: Output) 
                 network: session.genesis.network_id().to_string(),
                 nodes: Vec::new(),
                 peers: Vec::new(),
+                witnesses: DevnetWitnesses::default(),
                 recoveries: Vec::new(),
             };
             overview.query_membership(&session, output)?.write_in_full(output)
@@ -148,6 +151,7 @@ impl NetworkOverview {
             network: devnet.genesis.network_id().to_string(),
             nodes,
             peers: devnet.peers.iter().map(with_pid).collect::<Result<_, CliError>>()?,
+            witnesses: DevnetWitnesses::open(&devnet.dir),
             recoveries: Vec::new(),
         })
     }
@@ -323,12 +327,15 @@ impl NetworkOverview {
             "cut_links": connectivity.cut_links(),
             "recoveries": recoveries,
             "archive_peers": Vec::from_iter(self.peers.iter().map(|(peer, pid)| peer.json(*pid))),
+            "witnesses": self.witnesses.witnesses,
+            "feeder": self.witnesses.feeder,
         });
         (
             json,
             self.text(&connectivity)
                 + details
                 + &peers::status_line(&self.peers)
+                + &self.witnesses.status_line()
                 + &recoveries::lines(&self.recoveries)
                 + &self.misbehaviour_lines(),
         )

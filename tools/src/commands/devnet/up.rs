@@ -17,6 +17,7 @@ use super::engine::{self, EngineArg};
 use super::paths::{Devnet, lock};
 use super::process::{self, SpawnedNode};
 use super::status::NetworkOverview;
+use super::witnesses::{self, DevnetWitnesses};
 use super::{DevnetArgs, START_WAIT, create, down, peers, roster, shards};
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
@@ -53,6 +54,10 @@ pub(crate) struct Up {
     /// existing one keeps its peers). Running nodes without an archive are restarted one at a time.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=i64::from(MAX_PEERS_PER_MEMBER)))]
     archive_peers: Option<u8>,
+    /// Number of witnesses, up to 16, to start with a feeder (default: none for a new network; an existing one keeps
+    /// its witnesses). Their policy is written to witnesses.toml, and needs two thirds of them. Each shard has its own.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=16))]
+    witnesses: Option<u8>,
     /// Start this many linked ledgers, from 1 to 16, each with --nodes nodes in a subdirectory, and shard their
     /// `default` namespace (default: one ledger that is not sharded).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
@@ -192,9 +197,16 @@ impl Up {
             if let Some(engine) = self.engine {
                 outdated.extend(with_other_engine(&devnet, engine.into())?);
             }
-            restart(&devnet, &outdated, (&program, timeout), global, output)
+            restart(&devnet, &outdated, (&program, timeout), global, output)?;
+            if let Some(count) = self.witnesses {
+                witnesses::configure(&devnet, count)?;
+            }
+            for daemon in DevnetWitnesses::open(&devnet.dir).all() {
+                children.extend(daemon.start(&devnet, timeout)?);
+            }
+            Ok(())
         };
-        let completed = complete();
+        let completed: Result<(), CliError> = complete();
         if completed.is_err() && !self.detach {
             down(&devnet, output)?;
         }
@@ -230,6 +242,8 @@ impl Up {
             let text = format!("the network in {} has {existing} nodes, not {requested}", dir.display());
             return Err(CliError::usage(text).hint("omit --nodes, or choose another directory"));
         }
+        self.witnesses
+            .map_or(Ok(()), |count| witnesses::check_count(&devnet, count))?;
         if let Some(engine) = self.engine {
             engine::configure(&devnet, engine.into())?;
         }
@@ -249,7 +263,7 @@ impl Up {
 }
 
 /// Creates or starts the shard in `dir`, and leaves it running. It gets the engine of the shard in `model`, and as many
-/// nodes and archive peers.
+/// nodes, archive peers and witnesses.
 pub(crate) fn start_shard(
     root: &Path,
     dir: &Path,
@@ -265,6 +279,7 @@ pub(crate) fn start_shard(
         nodes: u32::try_from(model.nodes.len()).ok(),
         engine: has_paxos.then_some(EngineArg::Paxos),
         archive_peers: u8::try_from(model.peers.len()).ok().filter(|count| *count > 0),
+        witnesses: u8::try_from(DevnetWitnesses::open(&model.dir).witnesses.len()).ok(),
         shards: None,
         detach: true,
     };

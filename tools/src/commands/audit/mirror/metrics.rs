@@ -43,13 +43,19 @@ const METRICS: [Metric; 9] = [
 ];
 
 pub(super) fn serve(address: SocketAddr, mirror: Arc<Mirror>) -> Result<PeerAdminServer, CliError> {
-    PeerAdminServer::start_with(address, move || render(&mirror.statuses())).map_err(|error| match error {
+    PeerAdminServer::start_with(address, move || render(&mirror.statuses()))
+        .map_err(|error| listen_error(address, error))
+}
+
+/// The error for an address of `--metrics` that cannot be used.
+pub(crate) fn listen_error(address: SocketAddr, error: HttpError) -> CliError {
+    match error {
         HttpError::Listen { source, .. } => {
             CliError::general("listen", format!("cannot listen on TCP {address}: {source}"))
                 .hint("choose another address with --metrics")
         }
         other => CliError::general("listen", other),
-    })
+    }
 }
 
 fn render(ledgers: &[LedgerStatus]) -> Result<String, fmt::Error> {

@@ -15,9 +15,10 @@ use serde_json::json;
 
 use super::{proven_json, proven_text};
 use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::audit::witness::{Witnessed, cosignatures_of, read_policy, require_network};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
-use crate::output::format::{read_block_ref, read_duration, with_fields};
+use crate::output::format::{read_block_ref, read_duration, to_json, with_fields};
 use crate::rpc::certification;
 use crate::rpc::certification::ProofResult;
 use crate::rpc::shards::{Rings, run_with_ledgers};
@@ -41,6 +42,10 @@ pub(crate) struct Get {
     /// Prove the voter set starting from this trusted block. Verifiers must pass the same block with --trust.
     #[arg(long, value_name = "HEIGHT:HASH", value_parser = read_block_ref)]
     trust: Option<(Height, Hash)>,
+    /// A witness policy. Also collects cosignatures of the receipt's certified block, into the output file's name with
+    /// `.cosignatures` appended. If too few witnesses sign, exits with 3 if one has another block, and with 5 otherwise.
+    #[arg(long, value_name = "FILE")]
+    witnesses: Option<PathBuf>,
     #[command(flatten)]
     identity: IdentityArgs,
 }
@@ -49,6 +54,7 @@ impl Get {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         session.require_certificates()?;
+        let policy = self.witnesses.as_deref().map(read_policy).transpose()?;
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         let ((proven, bytes), shard) = run_with_ledgers(&session, global, timeout, async |ledgers| {
             let given = ledgers.first();
@@ -83,14 +89,40 @@ impl Get {
             .out
             .clone()
             .unwrap_or_else(|| format!("{}.receipt", self.id).into());
-        std::fs::write(&path, &bytes).map_err(|error| CliError::file(&path, "write", &error))?;
+        let witnessed = policy.map(|policy| {
+            require_network(&policy, proven.transaction.body().network).map_err(|error| match &shard {
+                Some(shard) => error.hint(format!(
+                    "the transaction is on {}; pass that shard's policy",
+                    shard.name
+                )),
+                None => error,
+            })?;
+            Witnessed::collect(&policy, Some(proven.certified.block), global, output)
+        });
+        let (witnessed, cosignatures) = (witnessed.transpose(), cosignatures_of(&path));
+        // A receipt without cosignatures is still valid, but it must not replace one that has them.
+        if witnessed.is_ok() || !cosignatures.exists() {
+            std::fs::write(&path, &bytes).map_err(|error| CliError::file(&path, "write", &error))?;
+        }
+        if witnessed.is_err() && !cosignatures.exists() {
+            output.note(format_args!(
+                "note: {} was written, but without cosignatures",
+                path.display()
+            ));
+        }
         let (file, length) = (path.display().to_string(), bytes.len());
-        let json = with_fields(
+        let mut json = with_fields(
             certification::with_shard_network(proven_json(&proven), shard.as_ref()),
             [("file", json!(file)), ("bytes", json!(length.to_string()))],
         );
         let shard = shard.as_ref().map(certification::shard_line).unwrap_or_default();
-        let text = format!("receipt       {file}, {length} bytes{shard}\n{}", proven_text(&proven));
+        let mut text = format!("receipt       {file}, {length} bytes{shard}\n{}", proven_text(&proven));
+        if let Some(witnessed) = witnessed? {
+            witnessed.save(&cosignatures)?;
+            let file = cosignatures.display().to_string();
+            text += &format!("\n{witnessed}\ncosignatures  {file}");
+            json = with_fields(json, [("witnessed", to_json(witnessed)), ("cosignatures", json!(file))]);
+        }
         output.done(&json, text, format!("the receipt was written to {file}"))
     }
 

@@ -17,9 +17,10 @@ use quipu_ledger::step::Step;
 use serde_json::json;
 
 use super::{proven_json, proven_text};
+use crate::commands::audit::witness::{Witnessed, cosignatures_of};
 use crate::error::{CliError, ExitKind};
 use crate::input;
-use crate::output::format::{bytes_json, with_fields};
+use crate::output::format::{bytes_json, to_json, with_fields};
 use crate::output::{Output, describe, intents};
 use crate::rpc::certification::{VerifyPolicyArgs, verification_error};
 use crate::session::offline::OfflineArgs;
@@ -46,6 +47,12 @@ pub(crate) struct Verify {
     /// with 3 otherwise. `-` is standard input.
     #[arg(long = "file", value_name = "FILE")]
     document: Option<PathBuf>,
+    /// Require that enough witnesses of this policy have cosigned the receipt's certified block. Exits with 3 otherwise.
+    #[arg(long, value_name = "FILE")]
+    witnesses: Option<PathBuf>,
+    /// The cosignatures for --witnesses (default: the receipt's name with `.cosignatures` appended).
+    #[arg(long, value_name = "FILE", requires = "witnesses")]
+    cosignatures: Option<PathBuf>,
     #[command(flatten)]
     offline: OfflineArgs,
     #[command(flatten)]
@@ -63,7 +70,17 @@ impl Verify {
         if self.applied && committed.is_none() && step.as_ref().and_then(Step::intent).is_some() {
             output.note("warning: the step was applied, but it does not commit the intent; --committed requires that");
         }
-        let (json, text) = (proven_json(&proven), proven_text(&proven));
+        let (mut json, mut text) = (proven_json(&proven), proven_text(&proven));
+        if let Some(policy) = &self.witnesses {
+            let file = self
+                .cosignatures
+                .clone()
+                .unwrap_or_else(|| cosignatures_of(&self.offline.file));
+            let (network, block) = (proven.transaction.body().network, proven.certified.block);
+            let witnessed = Witnessed::read(&file, policy, network, Some(block))?;
+            text += &format!("\n{witnessed}");
+            json = with_fields(json, [("witnessed", to_json(witnessed))]);
+        }
         match &self.document {
             None => output.data(&json, text),
             Some(path) => {

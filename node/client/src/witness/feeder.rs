@@ -1,0 +1,203 @@
+//! The feeder, which copies certified headers from one node to a witness.
+//!
+//! A witness never leaves the branch that it has been given, and a dishonest voter can obtain a certificate for a block
+//! that is later replaced. The feeder therefore reads from one trusted node, without failover, and sends only blocks
+//! that this node has executed. It stores nothing: each round starts at the witness's head.
+
+use std::time::Duration;
+
+use quipu_crypto::hash::{Context, Hash};
+use quipu_crypto::id::{Height, Slot};
+use quipu_ledger::block::Header;
+use quipu_ledger::codec;
+use quipu_ledger::display::escape_inline;
+use quipu_ledger::limits::MAX_HEADER_BYTES;
+use quipu_ledger::sync::HeaderBatch;
+
+use super::{CosignOutcome, WitnessCallError, WitnessConnection, WitnessHead};
+use crate::Client;
+use crate::protocol::{NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse};
+
+/// How many batches of one round may fail to raise the witness to a new height. That happens if another feeder is
+/// faster. The limit keeps a lying witness from loading the node.
+const MAX_FUTILE_BATCHES: u8 = 4;
+/// The interval between status requests while the node executes a batch's last block.
+const EXECUTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Why a round has not brought the witness up to date. A later round may succeed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum FeedError {
+    /// The node is unreachable, refuses the feeder's key, or lacks the headers.
+    #[error("cannot read from the node: {0}")]
+    Node(String),
+    /// A request to the witness has failed.
+    #[error(transparent)]
+    Witness(#[from] WitnessCallError),
+    /// The witness has answered several batches without reaching a new height.
+    #[error("it does not keep the headers that it is sent")]
+    Behind,
+    /// The witness's head is not in the node's chain.
+    #[error("its block {height} is {witness}, but the node's is {node}")]
+    Fork {
+        /// A height at which the chains differ. They may diverge earlier.
+        height: Height,
+        /// The hash of the witness's block.
+        witness: Hash,
+        /// The hash of the node's block.
+        node: Hash,
+    },
+}
+
+fn node_error(error: impl std::fmt::Display) -> FeedError {
+    FeedError::Node(escape_inline(error.to_string().as_bytes()))
+}
+
+/// Feeds one witness. Run one for each witness concurrently, so that a slow witness delays no other.
+pub struct Feeder {
+    client: Client,
+    node: Slot,
+    witness: WitnessConnection,
+    timeout: Duration,
+    head: Option<Height>,
+    certified: Height,
+    has_leader: bool,
+    /// The end of the highest batch that the witness has acknowledged.
+    acknowledged: Height,
+}
+
+impl Feeder {
+    /// Creates a feeder that reads from the node in the slot `node`. `timeout` limits each request to that node.
+    #[must_use]
+    pub const fn new(client: Client, node: Slot, witness: WitnessConnection, timeout: Duration) -> Self {
+        Self {
+            client,
+            node,
+            witness,
+            timeout,
+            head: None,
+            certified: Height::ZERO,
+            has_leader: false,
+            acknowledged: Height::ZERO,
+        }
+    }
+
+    /// The height that the witness reported last, if it has ever responded.
+    #[must_use]
+    pub const fn height(&self) -> Option<Height> {
+        self.head
+    }
+
+    /// How many of the blocks that were certified at the start of the last round are above that height.
+    #[must_use]
+    pub fn lag(&self) -> u64 {
+        self.certified.since(self.head.unwrap_or_default())
+    }
+
+    /// Whether the node knew a leader in the last round. If not, it may be cut off, and lack newer blocks itself.
+    #[must_use]
+    pub const fn has_leader(&self) -> bool {
+        self.has_leader
+    }
+
+    /// Runs one round: brings the witness at least to the block that the node has certified now.
+    ///
+    /// # Errors
+    /// [`FeedError`].
+    pub async fn feed(&mut self) -> Result<(), FeedError> {
+        // The node is asked first, so that a witness sees a feeder without a node as silent.
+        let status = self.status().await?;
+        (self.certified, self.has_leader) = (status.certified, status.leader.is_some());
+        let (mut head, mut futile) = (self.witness.head().await?, 0_u8);
+        self.head = Some(head.height);
+        while head.height < status.certified {
+            if futile == MAX_FUTILE_BATCHES {
+                return Err(FeedError::Behind);
+            }
+            let batch = self.headers(head.height.next()).await?;
+            let (last, hash) = (batch.certificate.height, batch.certificate.hash);
+            if last > status.executed.height {
+                self.wait_until_executed(last, hash).await?;
+            }
+            let first: Header = codec::decode(first_header(&batch)?, MAX_HEADER_BYTES).map_err(node_error)?;
+            self.compare(head, head.height, first.previous).await?;
+            head = self.witness.extend(batch).await?;
+            self.head = Some(head.height);
+            if head.height >= last && last > self.acknowledged {
+                self.acknowledged = last;
+            } else {
+                futile = futile.saturating_add(1);
+            }
+        }
+        // The witness may be ahead of the node, on the same chain or on another.
+        match status.certified.min(status.executed.height) {
+            Height::ZERO => Ok(()),
+            height => self.compare(head, height, self.hash_at(height).await?).await,
+        }
+    }
+
+    /// Checks that the witness, whose `head` is at `height` or above, has the node's block at that height.
+    async fn compare(&self, head: WitnessHead, height: Height, node: Hash) -> Result<(), FeedError> {
+        if (head.height, head.hash) == (height, node) {
+            return Ok(());
+        }
+        // The request is sent even if the head shows a fork, so that the witness's operator is alerted too.
+        let witness = match self.witness.cosign(height, node).await {
+            _ if head.height == height => head.hash,
+            Ok(CosignOutcome::Conflict { hash }) => hash,
+            Ok(CosignOutcome::Cosigned { .. }) => return Ok(()),
+            Ok(CosignOutcome::Behind { .. }) => return Err(FeedError::Behind),
+            Err(error) => return Err(error.into()),
+        };
+        Err(FeedError::Fork { height, witness, node })
+    }
+
+    async fn wait_until_executed(&self, height: Height, hash: Hash) -> Result<(), FeedError> {
+        let started = tokio::time::Instant::now();
+        while self.status().await?.executed.height < height {
+            if started.elapsed() > self.timeout {
+                return Err(node_error(format!("it has not executed block {height}")));
+            }
+            tokio::time::sleep(EXECUTION_POLL_INTERVAL).await;
+        }
+        if self.hash_at(height).await? == hash {
+            return Ok(());
+        }
+        Err(node_error(format!("it has replaced block {height}")))
+    }
+
+    /// Reads a header instead of the block, which is large and may be pruned.
+    async fn hash_at(&self, height: Height) -> Result<Hash, FeedError> {
+        Ok(Hash::of(
+            Context::Header,
+            &[first_header(&self.headers(height).await?)?],
+        ))
+    }
+
+    async fn headers(&self, first: Height) -> Result<HeaderBatch, FeedError> {
+        match self.call(RequestBody::Supply(SyncRequest::Headers { first })).await? {
+            ResponseBody::Supply(SyncResponse::Headers(Some(batch))) => Ok(*batch),
+            _ => Err(node_error(format!("it has no certified headers from block {first}"))),
+        }
+    }
+
+    async fn status(&self) -> Result<Box<NodeStatus>, FeedError> {
+        match self.call(RequestBody::Status).await? {
+            ResponseBody::Status(status) if status.role == "joining" => Err(node_error("it is still in state sync")),
+            ResponseBody::Status(status) => Ok(status),
+            _ => Err(node_error("it has not sent its status")),
+        }
+    }
+
+    async fn call(&self, request: RequestBody) -> Result<ResponseBody, FeedError> {
+        match self.client.call_node(self.node, request, self.timeout).await {
+            Ok(ResponseBody::Unavailable(unavailable)) => Err(node_error(unavailable)),
+            response => response.map_err(node_error),
+        }
+    }
+}
+
+fn first_header(batch: &HeaderBatch) -> Result<&[u8], FeedError> {
+    let first = batch.links.first();
+    Ok(&first.ok_or_else(|| node_error("it has sent an empty batch"))?.header)
+}

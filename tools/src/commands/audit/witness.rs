@@ -1,0 +1,220 @@
+//! The `witness` subcommands, and the handling of cosignatures that `receipt` and `verify` share with them.
+
+mod feed;
+mod metrics;
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use quipu_client::witness::{Collection, Collector};
+use quipu_crypto::hash::Hash;
+use quipu_crypto::id::{BlockId, Height, NetworkId};
+use quipu_genesis::file::FileError;
+use quipu_genesis::{ReadError, witness_policy};
+use quipu_ledger::limits::MAX_COSIGNATURES_BYTES;
+use quipu_ledger::witness::{CosignatureError, Cosignatures, WitnessPolicy};
+use serde::Serialize;
+
+use crate::args::GlobalArgs;
+use crate::error::{CliError, ExitKind, time_text};
+use crate::input;
+use crate::output::Output;
+use crate::output::format::{to_json, with_fields};
+use crate::session::{READ_TIMEOUT, block_on};
+
+const FORK_HINT: &str = "the chain was rewritten, a restore or a forced recovery has discarded blocks, or a witness \
+                         lies; compare the organisations' chains with `quipu verify --against`";
+const OTHER_POLICY_HINT: &str = "pass the policy of this ledger; each shard has its own witnesses";
+
+/// Feed witnesses, and collect their cosignatures.
+#[derive(Debug, Subcommand)]
+pub(crate) enum WitnessCommand {
+    /// Send the certified headers of one node to the witnesses, every second.
+    ///
+    /// Needs a member's key that the witnesses list with --feeder. Reads from a node of your own organisation, without
+    /// failover, and sends only blocks that this node has executed. Prints a line whenever a witness's state changes,
+    /// such as to `current`, `unreachable` or `fork`. Runs until it is interrupted. Several feeders can run at once.
+    Feed(feed::Feed),
+    /// Save cosignatures of the highest block that enough witnesses hold.
+    ///
+    /// Contacts only the witnesses, and needs no key. Pass the file to `quipu verify --cosignatures`. If too few
+    /// witnesses sign, exits with code 3 if one has a conflicting block, and with code 5 otherwise.
+    Get(Get),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Get {
+    /// The witness policy: a TOML file with the witnesses, and how many of them must sign.
+    #[arg(long, value_name = "FILE")]
+    witnesses: PathBuf,
+    /// The output file. An existing one is replaced.
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+}
+
+impl WitnessCommand {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        match self {
+            Self::Feed(command) => command.run(global, output),
+            Self::Get(command) => command.run(global, output),
+        }
+    }
+}
+
+impl Get {
+    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let witnessed = Witnessed::collect(&read_policy(&self.witnesses)?, None, global, output)?;
+        witnessed.save(&self.out)?;
+        let file = input::name(&self.out);
+        let text = format!("cosignatures  {file}\n{witnessed}\nhash          {}", witnessed.hash);
+        let json = with_fields(to_json(witnessed), [("file", to_json(&file))]);
+        output.done(&json, text, format!("the cosignatures were written to {file}"))
+    }
+}
+
+/// Reads a witness policy. An invalid one counts as a failed verification.
+pub(crate) fn read_policy(path: &Path) -> Result<WitnessPolicy, CliError> {
+    witness_policy::read(path).map_err(|error| match error {
+        ReadError::File(error) if !matches!(error, FileError::TooLong { .. } | FileError::NotText { .. }) => {
+            error.into()
+        }
+        invalid => CliError::new(ExitKind::Verification, "witness_policy", invalid),
+    })
+}
+
+/// Fails if `policy` is not that of `network`.
+pub(super) fn require_network(policy: &WitnessPolicy, network: NetworkId) -> Result<(), CliError> {
+    let other = |error| CliError::new(ExitKind::Verification, "witness_policy", error).hint(OTHER_POLICY_HINT);
+    policy.check_network(network).map_err(other)
+}
+
+/// The default path of a receipt's cosignatures.
+pub(super) fn cosignatures_of(receipt: &Path) -> PathBuf {
+    receipt.with_added_extension("cosignatures")
+}
+
+/// A block whose cosignatures satisfy a policy.
+#[derive(Serialize)]
+pub(super) struct Witnessed {
+    height: String,
+    hash: String,
+    threshold: String,
+    witnesses: Vec<CosignerView>,
+    #[serde(skip)]
+    listed: usize,
+    #[serde(skip)]
+    cosignatures: Cosignatures,
+}
+
+#[derive(Serialize)]
+struct CosignerView {
+    name: String,
+    key: String,
+    time: String,
+}
+
+impl Witnessed {
+    /// Asks the witnesses to cosign `block`, or else the highest block that enough of them hold.
+    pub(super) fn collect(
+        policy: &WitnessPolicy,
+        block: Option<BlockId>,
+        global: &GlobalArgs,
+        output: Output,
+    ) -> Result<Self, CliError> {
+        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let Collection {
+            cosignatures,
+            conflicts,
+            failures,
+            ..
+        } = block_on(async {
+            let collector = Collector::new(policy.clone())?;
+            Ok(match block {
+                Some(block) => collector.collect(block.height, block.hash, timeout).await,
+                None => collector.collect_highest(timeout).await,
+            })
+        })?;
+        let Some(cosignatures) = cosignatures else {
+            let reasons = [&conflicts[..], &failures].concat().join("; ");
+            let text = format!("fewer than {} witnesses have cosigned: {reasons}", policy.threshold());
+            return Err(if conflicts.is_empty() {
+                CliError::new(ExitKind::Unavailable, "not_witnessed", text).hint(
+                    "check that the witnesses, `quipu witness feed` and its node are running, or increase --timeout",
+                )
+            } else {
+                CliError::new(ExitKind::Verification, "witness_conflict", text).hint(FORK_HINT)
+            });
+        };
+        for conflict in conflicts {
+            output.note(format_args!("warning: {conflict}"));
+        }
+        Self::verify(cosignatures, policy, block).map_err(not_witnessed)
+    }
+
+    /// Verifies the cosignatures in `file` offline. If `block` is given, they must be of that block.
+    pub(super) fn read(
+        file: &Path,
+        policy: &Path,
+        network: NetworkId,
+        block: Option<BlockId>,
+    ) -> Result<Self, CliError> {
+        let policy = read_policy(policy)?;
+        require_network(&policy, network)?;
+        let invalid = |reason: &dyn fmt::Display| not_witnessed(format!("{}: {reason}", input::name(file)));
+        let bytes = input::read(file, MAX_COSIGNATURES_BYTES).map_err(|error| not_witnessed(error.message))?;
+        let bytes = bytes.ok_or_else(|| invalid(&"the file is too large for cosignatures"))?;
+        let decoded = Cosignatures::decode(&bytes).map_err(CosignatureError::Malformed);
+        decoded
+            .and_then(|decoded| Self::verify(decoded, &policy, block))
+            .map_err(|error| invalid(&error))
+    }
+
+    fn verify(
+        cosignatures: Cosignatures,
+        policy: &WitnessPolicy,
+        block: Option<BlockId>,
+    ) -> Result<Self, CosignatureError> {
+        let signers = match block {
+            Some(block) => cosignatures.verify_block(policy, policy.network(), block)?,
+            None => cosignatures.verify(policy, policy.network())?,
+        };
+        Ok(Self {
+            height: cosignatures.height.to_string(),
+            hash: cosignatures.hash.to_string(),
+            threshold: policy.threshold().to_string(),
+            witnesses: Vec::from_iter(signers.into_iter().map(|(witness, time)| CosignerView {
+                name: witness.name.clone(),
+                key: witness.key.to_string(),
+                time: time_text(time),
+            })),
+            listed: policy.witnesses().len(),
+            cosignatures,
+        })
+    }
+
+    pub(super) fn save(&self, path: &Path) -> Result<(), CliError> {
+        std::fs::write(path, self.cosignatures.encode()).map_err(|error| CliError::file(path, "write", &error))
+    }
+
+    pub(super) const fn block(&self) -> (Height, Hash) {
+        (self.cosignatures.height, self.cosignatures.hash)
+    }
+}
+
+impl fmt::Display for Witnessed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (height, listed, needed) = (&self.height, self.listed, &self.threshold);
+        let names = Vec::from_iter(self.witnesses.iter().map(|witness| witness.name.as_str()));
+        let (count, names) = (names.len(), names.join(", "));
+        write!(
+            f,
+            "witnessed     block {height} by {count} of {listed} witnesses ({needed} needed): {names}"
+        )
+    }
+}
+
+fn not_witnessed(reason: impl fmt::Display) -> CliError {
+    CliError::new(ExitKind::Verification, "not_witnessed", reason)
+        .hint("do not rely on it; `quipu receipt get --witnesses` and `quipu witness get` collect cosignatures")
+}

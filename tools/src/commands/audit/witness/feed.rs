@@ -1,0 +1,254 @@
+//! `witness feed`: chooses the node, runs a feeder for each witness, and reports their states.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use futures_util::future::{select_ok, try_join_all};
+use parking_lot::Mutex;
+use quipu_client::Client;
+use quipu_client::protocol::RequestBody;
+use quipu_client::transport::tls::TlsIdentity;
+use quipu_client::witness::{FeedError, Feeder, WitnessCallError, WitnessConnection};
+use quipu_crypto::id::Height;
+use quipu_ledger::block::Block;
+use quipu_ledger::membership::Node;
+use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::MissedTickBehavior;
+
+use super::metrics::{self, WitnessGauges};
+use super::{FORK_HINT, OTHER_POLICY_HINT, read_policy, require_network};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::{CliError, ExitKind};
+use crate::output::Output;
+use crate::output::format::to_json;
+use crate::rpc::block::decode_block_response;
+use crate::session::{READ_TIMEOUT, Session};
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Args, Debug)]
+pub(crate) struct Feed {
+    /// The witness policy. Every witness that has an address in it is fed.
+    #[arg(long, value_name = "FILE")]
+    witnesses: PathBuf,
+    /// The node to read from (default: the node of the key's organisation that responds first).
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    /// Bring each witness up to date once, and exit: with code 3 for a fork, 6 if a witness does not list this key, and
+    /// 5 if one is unreachable.
+    #[arg(long)]
+    once: bool,
+    /// Serve Prometheus metrics of lag and forks at /metrics on this TCP address.
+    #[arg(long, value_name = "IP:PORT", conflicts_with = "once")]
+    metrics: Option<SocketAddr>,
+    #[command(flatten)]
+    identity: IdentityArgs,
+}
+
+#[derive(Serialize)]
+struct StateView<'a> {
+    witness: &'a str,
+    state: &'a str,
+    height: Option<String>,
+    detail: Option<&'a str>,
+}
+
+impl Feed {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let session = Session::open(global, &self.identity)?;
+        session.require_certificates()?;
+        let policy = read_policy(&self.witnesses)?;
+        require_network(&policy, session.genesis.network_id())?;
+        let identity =
+            TlsIdentity::new_with(session.connection_key()).map_err(|error| CliError::general("key", error))?;
+        let (witnesses, gauges): (Vec<_>, Vec<_>) = (policy.witnesses().iter())
+            .filter_map(|it| {
+                let connection =
+                    WitnessConnection::new(identity.clone(), policy.network(), it.key, it.address.as_ref()?);
+                Some((connection, Mutex::new(WitnessGauges::new(&it.name))))
+            })
+            .unzip();
+        if witnesses.is_empty() {
+            return Err(CliError::usage("no witness in the policy has an address")
+                .hint("add `address = \"HOST:PORT\"` to each"));
+        }
+        let (gauges, timeout) = (Arc::new(gauges), global.timeout.unwrap_or(READ_TIMEOUT));
+        let feed_all = async {
+            let _server = self
+                .metrics
+                .map(|address| metrics::serve(address, Arc::clone(&gauges)))
+                .transpose()?;
+            let (client, node) = self.choose_node(&session, timeout, output).await?;
+            output.note(format_args!(
+                "feeding {} witness(es) from {}",
+                witnesses.len(),
+                node.name
+            ));
+            let feeders = witnesses
+                .into_iter()
+                .map(|witness| Feeder::new(client.clone(), node.slot, witness, timeout));
+            let failures = try_join_all(
+                feeders
+                    .zip(gauges.iter())
+                    .map(|(feeder, gauges)| self.feed(feeder, gauges, output)),
+            )
+            .await;
+            client.close().await;
+            let rank = |it: &CliError| (it.exit != ExitKind::Verification, it.exit != ExitKind::Rejected);
+            failures?.into_iter().flatten().min_by_key(rank).map_or(Ok(()), Err)
+        };
+        if self.once {
+            return session.run(feed_all);
+        }
+        session.run(async {
+            let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+            tokio::select! {
+                result = feed_all => result,
+                _ = interrupt.recv() => Ok(()),
+                _ = terminate.recv() => Ok(()),
+            }
+        })
+    }
+
+    /// Like [`Self::find_node`], but without `--once` it waits for a network that is down.
+    async fn choose_node(
+        &self,
+        session: &Session,
+        timeout: Duration,
+        output: Output,
+    ) -> Result<(Client, Node), CliError> {
+        loop {
+            match self.find_node(session, timeout).await {
+                Err(error) if error.exit == ExitKind::Unavailable && !self.once => {
+                    output.note(format_args!("warning: {}; trying again", error.message));
+                    tokio::time::sleep(ROUND_INTERVAL).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Finds the node in the verified membership. With a reported one, any node could pass itself off as the user's.
+    async fn find_node(&self, session: &Session, timeout: Duration) -> Result<(Client, Node), CliError> {
+        let unproven = |reason: &dyn Display| {
+            CliError::new(
+                ExitKind::Unavailable,
+                "not_certified",
+                format!("cannot verify the membership: {reason}"),
+            )
+        };
+        // This fails with a precise error if the nodes are down or refuse the key.
+        session.call(RequestBody::Status, timeout).await?;
+        let proof = session.client.certification(Height::ZERO, timeout).await;
+        let in_force = proof.map_err(|error| unproven(&error))?.in_force;
+        let block = match in_force.height {
+            Height::ZERO => Some(session.genesis.block()),
+            height => {
+                let response = session
+                    .call(RequestBody::Block { height: Some(height) }, timeout)
+                    .await?;
+                decode_block_response(response)?.0.map(|executed| executed.block)
+            }
+        };
+        let membership = block
+            .as_ref()
+            .filter(|block| block.hash() == in_force.hash)
+            .and_then(Block::membership);
+        let membership = membership.ok_or_else(|| unproven(&"the node has not sent the block that holds it"))?;
+        let own = membership
+            .member(&session.connection_key().public())
+            .map(|member| &member.organisation);
+        let candidates = Vec::from_iter(membership.nodes.iter().filter(|node| match &self.node {
+            Some(name) => node.name == *name,
+            None => own == Some(&node.organisation),
+        }));
+        if candidates.is_empty() {
+            let text = match &self.node {
+                Some(name) => format!("there is no node '{}' in this network", name.escape_debug()),
+                None => "the key is not that of a member whose organisation has a node".to_owned(),
+            };
+            return Err(CliError::usage(text).hint("pass a node that you trust with --node; see `quipu node list`"));
+        }
+        let client = &session.client_for(membership)?;
+        let ask = |node: &Node| {
+            let node = node.clone();
+            Box::pin(async move {
+                client
+                    .call_node(node.slot, RequestBody::Status, timeout)
+                    .await
+                    .map(|_| node)
+            })
+        };
+        let (node, _) = select_ok(candidates.into_iter().map(ask)).await?;
+        Ok((client.clone(), node))
+    }
+
+    /// Feeds one witness forever or, with `--once`, returns the failure of one round.
+    async fn feed(
+        &self,
+        mut feeder: Feeder,
+        gauges: &Mutex<WitnessGauges>,
+        output: Output,
+    ) -> Result<Option<CliError>, CliError> {
+        let (witness, mut printed) = (&gauges.lock().name.clone(), String::new());
+        let mut ticks = tokio::time::interval(ROUND_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            ticks.tick().await;
+            let result = feeder.feed().await;
+            gauges.lock().record(&feeder, &result);
+            let failure = result.err().map(CliError::from);
+            let state = failure.as_ref().map_or("current", |failure| &failure.code);
+            if state != printed {
+                state.clone_into(&mut printed);
+                let height = feeder.height().map(|height| height.to_string());
+                let detail = failure.as_ref().map(|failure| failure.message.as_str());
+                let mut text = format!("{witness}: {state}");
+                text.extend(height.iter().map(|height| format!(" at block {height}")));
+                text.extend(detail.map(|detail| format!(": {detail}")));
+                output.data(
+                    &to_json(StateView {
+                        witness,
+                        state,
+                        height,
+                        detail,
+                    }),
+                    text,
+                )?;
+            }
+            if self.once {
+                return Ok(failure.map(|it| CliError {
+                    message: format!("{witness}: {}", it.message),
+                    ..it
+                }));
+            }
+        }
+    }
+}
+
+/// The code of the error is also the name of the witness's state.
+impl From<FeedError> for CliError {
+    fn from(error: FeedError) -> Self {
+        use ExitKind::{Rejected, Unavailable, Verification};
+        let (exit, code, hint) = match error {
+            FeedError::Fork { .. } => (Verification, "fork", FORK_HINT),
+            FeedError::Witness(WitnessCallError::Invalid(_)) => {
+                (Verification, "refused", "check the node with `quipu verify`")
+            }
+            FeedError::Witness(WitnessCallError::OtherNetwork(_)) => (Verification, "other_network", OTHER_POLICY_HINT),
+            FeedError::Witness(WitnessCallError::NotAllowed) => {
+                (Rejected, "not_allowed", "`quipu key show` prints the key")
+            }
+            FeedError::Witness(WitnessCallError::Signer(error)) => return error.into(),
+            FeedError::Witness(_) => (Unavailable, "unreachable", "check its address and key in the policy"),
+            FeedError::Behind => (Unavailable, "behind", "ask its operator to check it"),
+            _ => (Unavailable, "node_failed", "see `quipu network status`"),
+        };
+        Self::new(exit, code, error).hint(hint)
+    }
+}
