@@ -49,7 +49,8 @@ impl FrameError {
 pub fn framed<T: Serialize>(value: &T) -> Bytes {
     let mut batch = FrameBatch::default();
     batch.push(&codec::encode(value).into());
-    batch.small.freeze()
+    batch.chunks.push(batch.small.freeze());
+    batch.chunks.concat().into()
 }
 
 /// Reads frames from a stream. [`Self::next`] is cancel-safe.
