@@ -1,5 +1,5 @@
-//! The daemon's command line: `init`, `run`, `rotate`, `recover`, `archive-peer`, `config check`, `completions` and
-//! `man`.
+//! The daemon's command line: `init`, `run`, `rotate`, `recover`, `archive-peer`, `witness`, `config check`,
+//! `completions` and `man`.
 //!
 //! Results go to stdout, and everything else to stderr. The exit code is 0 for success, 1 for failure and 2 for a usage
 //! error.
@@ -10,6 +10,7 @@ mod docs;
 mod help_tests;
 mod recover;
 mod signals;
+mod witness;
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
@@ -29,6 +30,7 @@ use quipu_node::telemetry::logging::LogFilter;
 use self::archive_peer::ArchivePeerArgs;
 use self::docs::{Completions, Man};
 use self::recover::RecoverArgs;
+use self::witness::WitnessArgs;
 
 /// The limit on open files that the node requests, for RocksDB table files and connections.
 const OPEN_FILE_LIMIT: u64 = 65_536;
@@ -108,6 +110,14 @@ enum Command {
     /// SIGTERM and SIGINT stop the peer and keep its segments. To remove a peer permanently, run it once more with
     /// --leave.
     ArchivePeer(ArchivePeerArgs),
+    /// Run a witness, which cosigns only one history of a network
+    ///
+    /// A witness needs no node and no membership. Members send it the certified headers with `quipu witness feed`. It
+    /// verifies and stores them, and signs for any caller that a block is in that chain. It sees no transactions.
+    ///
+    /// Create it once with --init, and then run it in the foreground. SIGTERM and SIGINT stop it. Never restore its
+    /// directory from a backup, and never run a copy of it: the witness could then sign two histories.
+    Witness(WitnessArgs),
     /// Inspect a node's configuration
     ///
     /// The configuration is the file node.toml in the node's directory. To change it, edit the file, check it with
@@ -195,6 +205,7 @@ impl Cli {
             }
             Command::Recover(recover) => recover.run(),
             Command::ArchivePeer(peer) => peer.run(),
+            Command::Witness(witness) => witness.run(),
             Command::Completions(completions) => completions.run(),
             Command::Man(man) => man.run(),
             Command::Config {

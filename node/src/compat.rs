@@ -230,13 +230,13 @@ pub(crate) mod in_root {
         pub use crate::storage::watermark::{WATERMARK_FILE, WatermarkError, WatermarkFile};
     }
 
-    pub mod witness {
-        pub use crate::evidence::equivocation::{EquivocationDetector as Witness, EvidenceCandidate as Suspicion};
-    }
-
     pub mod youngest {
         pub use crate::queue::drop_oldest::DropOldestQueue as Youngest;
     }
+}
+
+pub(crate) mod in_witness {
+    pub use crate::evidence::equivocation::{EquivocationDetector as Witness, EvidenceCandidate as Suspicion};
 }
 
 pub(crate) mod in_backup {

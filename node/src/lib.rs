@@ -14,6 +14,7 @@
 //! | --- | --- |
 //! | `cli` (in the binary) | The daemon's command line |
 //! | [`start`] | Startup: checks the node directory, runs state sync if needed, and spawns the threads |
+//! | `witness` | A separate server that follows the certified headers and cosigns them |
 //! | [`api`] | The QUIC client service, the HTTP API, and the admin server for health checks and metrics |
 //! | [`event_loop`], [`sync`], [`backup`] | Running the replica; state sync and backfill; online backups and restore |
 //! | [`storage`] | The disk threads: log writer, executor, scrubber, pruner and free-space monitor |
@@ -143,6 +144,8 @@ pub mod storage;
 pub mod sync;
 pub mod telemetry;
 pub mod validation;
+#[doc(hidden)]
+pub mod witness;
 
 #[doc(hidden)]
 pub use crate::compat::in_root::*;

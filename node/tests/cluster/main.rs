@@ -30,4 +30,6 @@ mod operations;
 mod partial_partitions;
 mod policies;
 mod service;
+mod signers;
 mod snapshot;
+mod witness;

@@ -136,16 +136,18 @@ impl PeerAdminServer {
 }
 
 fn render(peer: &PeerMetrics) -> Result<String, fmt::Error> {
+    let metrics = PEER_CATALOGUE.iter();
+    render_values(metrics.map(|metric| (metric.name, metric.help, (metric.read)(peer))))
+}
+
+/// Encodes metrics without labels, given as name, help text and value.
+pub(crate) fn render_values<'a>(metrics: impl Iterator<Item = (&'a str, &'a str, u64)>) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
-    for PeerMetric { name, help, read } in PEER_CATALOGUE {
+    for (name, help, value) in metrics {
         // The encoder appends the suffix to counters itself.
         match name.strip_suffix("_total") {
-            Some(name) => registry.register(name, *help, ConstCounter::new(read(peer))),
-            None => registry.register(
-                *name,
-                *help,
-                ConstGauge::new(i64::try_from(read(peer)).unwrap_or(i64::MAX)),
-            ),
+            Some(name) => registry.register(name, help, ConstCounter::new(value)),
+            None => registry.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))),
         }
     }
     let mut text = String::new();

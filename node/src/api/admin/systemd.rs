@@ -54,7 +54,7 @@ async fn feed_watchdog(health: Health, period: Duration) {
     }
 }
 
-fn notify(state: &[NotifyState<'_>]) {
+pub(crate) fn notify(state: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(state) {
         tracing::warn!(%error, "cannot notify systemd");
     }

@@ -5,7 +5,7 @@ use crate::processes;
 
 mod damage;
 mod lost;
-mod refusal;
+pub(crate) mod refusal;
 mod space;
 
 use std::path::Path;

@@ -9,7 +9,7 @@ use super::{runtime, write};
 use crate::processes::Processes;
 
 /// Whether calls can be made to fail here. In CI they must be.
-fn can_refuse() -> bool {
+pub(crate) fn can_refuse() -> bool {
     let traced = Command::new("strace")
         .args(["-qq", "-e", "trace=none", "true"])
         .output();

@@ -87,7 +87,7 @@ pub(crate) fn watched(count: usize) -> (Processes, Vec<SocketAddr>) {
 }
 
 /// The value of a metric without labels, or with exactly these.
-fn value(metrics: &str, name: &str) -> f64 {
+pub(crate) fn value(metrics: &str, name: &str) -> f64 {
     let line = metrics.lines().find_map(|line| line.strip_prefix(&format!("{name} ")));
     line.unwrap_or_else(|| panic!("no {name} in {metrics}"))
         .parse()

@@ -28,6 +28,7 @@ const LAYERS: &[Layers] = &[
             "main",
             "cli",
             "start",
+            "witness",
             "api",
             "event_loop sync backup",
             "storage",
@@ -68,10 +69,10 @@ const LAYERS: &[Layers] = &[
         source: "node/client/src",
         parent: &[],
         order: &[
-            "linked",
+            "linked witness",
             "client",
             "backoff",
-            "transport process_usage",
+            "transport process_usage ssh_agent",
             "protocol change_request file_hash",
         ],
     },
@@ -130,7 +131,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "ledger/src",
         parent: &["proofs"],
-        order: &["evidence proof", "journal receipt"],
+        order: &["evidence proof", "journal receipt witness"],
     },
     Layers {
         source: "ledger/src",
