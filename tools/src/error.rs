@@ -123,6 +123,11 @@ impl CliError {
         Self::general("environment", message).hint(ENVIRONMENT_HINT)
     }
 
+    /// Whether the ssh-agent has failed, which says nothing about the network.
+    pub(crate) fn is_from_agent(&self) -> bool {
+        self.code == "no_agent" || self.code.starts_with("agent_")
+    }
+
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Display) -> Self {
         self.hint = hint.to_string();

@@ -56,8 +56,10 @@ impl FetchedMembership {
         timeout: Duration,
     ) -> Result<(Membership, Client), CliError> {
         session.client.resolve_names().await;
-        let Ok(Self { membership, .. }) = Self::read(&session.client, timeout).await else {
-            return Ok((session.genesis.membership().clone(), session.client.clone()));
+        let membership = match Self::read(&session.client, timeout).await {
+            Ok(fetched) => fetched.membership,
+            Err(error) if error.is_from_agent() => return Err(error),
+            Err(_) => return Ok((session.genesis.membership().clone(), session.client.clone())),
         };
         let client = session.client_for(&membership)?;
         Ok((membership, client))

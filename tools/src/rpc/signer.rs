@@ -14,7 +14,7 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, SigningError, TRANSACTION_VERSION, TransactionBody};
 
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::rpc::chain_time;
 use crate::session::Session;
@@ -150,12 +150,7 @@ impl TransactionSigner {
         let mut failure = self.turn.lock().await;
         failure.clone().map_or(Ok(()), Err)?;
         let result = tokio::task::block_in_place(sign);
-        // A usage error, such as an exceeded size limit, concerns only one transaction.
-        *failure = result
-            .as_ref()
-            .err()
-            .filter(|error| error.exit != ExitKind::Usage)
-            .cloned();
+        *failure = result.as_ref().err().filter(|error| error.is_from_agent()).cloned();
         result
     }
 

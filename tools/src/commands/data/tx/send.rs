@@ -160,8 +160,10 @@ impl SendArgs {
         let mut corrections = 1..MAX_ATTEMPTS;
         let mut executed = loop {
             let sent = [draft.claimed.operations.clone(), draft.reads.clone()?].concat();
+            // The wait for an agent, which may ask its user, does not count towards the network's timeout.
+            let spent = draft.started.elapsed();
             let transaction = self.sign(session, &draft.signer, &sent)?;
-            let status = Self::send(session, global, &transaction, draft.started).await?;
+            let status = Self::send(session, global, &transaction, spent).await?;
             let detail = refusal::read_detail(client, &status, read_timeout).await;
             let declares_again = DeclaredReads::after(&draft.claimed.operations)
                 .correct(client, transaction.body(), (&status, detail), read_timeout)
@@ -314,19 +316,16 @@ impl SendArgs {
         })
     }
 
-    /// Sends the transaction. Its timeout counts from `started`.
+    /// Sends the transaction. The lookups have already `spent` a part of its timeout.
     ///
     /// It is not signed again after a rejection, because no proof shows that the node has not passed it on.
     async fn send(
         session: &Session,
         global: &GlobalArgs,
         transaction: &SignedTransaction,
-        started: Instant,
+        spent: Duration,
     ) -> Result<TransactionStatus, CliError> {
-        let remaining = global
-            .timeout
-            .unwrap_or(SUBMIT_TIMEOUT)
-            .saturating_sub(started.elapsed());
+        let remaining = global.timeout.unwrap_or(SUBMIT_TIMEOUT).saturating_sub(spent);
         let final_status = submit_until_final_with(&session.client, transaction, remaining, true).await?;
         if let FinalStatus::Rejected(Rejection::Expired { .. }) = final_status {
             session.client.on_expiry_rejected(lookup_timeout(remaining)).await;
