@@ -1,9 +1,11 @@
 //! `cargo xtask demo`: starts three nodes, imports a real data set, queries it with SQL, makes payments, sets rules,
-//! kills the leader during an import, verifies the three copies, and detects a flipped byte.
+//! kills the leader during an import, verifies the three copies, detects a flipped byte, and has witnesses refuse a
+//! forged history.
 //!
 //! Each step prints its command and its output. The demo fails as soon as a step's result is not the expected one.
 
 mod corrupt;
+mod forgery;
 mod keep;
 pub(crate) mod payments;
 mod rules;
@@ -86,7 +88,8 @@ fn run_steps(runner: &Runner) -> anyhow::Result<()> {
     restart_node(runner, &killed)?;
     stop(runner)?;
     verify(runner)?;
-    detect_corruption(runner)
+    detect_corruption(runner)?;
+    forgery::run(runner)
 }
 
 fn start(runner: &Runner) -> anyhow::Result<()> {

@@ -87,7 +87,7 @@ enum Task {
         #[arg(long)]
         write: bool,
     },
-    /// Run the demo: start three nodes, import data, kill the leader, verify each copy, and detect a flipped byte.
+    /// Run the demo: start three nodes, import data, kill the leader, verify each copy, and detect tampering.
     ///
     /// Installs only what the build needs, and says so first.
     Demo {

@@ -21,6 +21,7 @@ const MAX_LINES: usize = 24;
 /// How long one command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
+#[derive(Clone)]
 pub(crate) struct Runner {
     root: PathBuf,
     quipu: PathBuf,
@@ -42,6 +43,14 @@ impl Runner {
             quipu: programs.join("quipu"),
             network: folder.join("network").display().to_string(),
             heading: Cell::new(0),
+        }
+    }
+
+    /// A runner for another network, in the folder `name` beside this one's.
+    pub(super) fn with_network(&self, name: &str) -> Self {
+        Runner {
+            network: Path::new(&self.network).with_file_name(name).display().to_string(),
+            ..self.clone()
         }
     }
 
@@ -89,9 +98,15 @@ impl Runner {
 
     /// Runs `quipu`, shows command and output, and expects an exit code.
     pub(super) fn show_failing(&self, arguments: &[&str], code: i32) -> anyhow::Result<()> {
+        self.show_failing_either(arguments, code, code)
+    }
+
+    /// Like [`Self::show_failing`], but also accepts the exit code `other`.
+    pub(super) fn show_failing_either(&self, arguments: &[&str], code: i32, other: i32) -> anyhow::Result<()> {
         let running = self.spawn(arguments)?;
         let (exit, output) = running.finish()?;
         print!("{output}");
+        let code = if exit == Some(other) { other } else { code };
         expect_exit(&format!("quipu {}", arguments.join(" ")), exit, code)
     }
 
