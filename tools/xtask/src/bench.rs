@@ -21,6 +21,7 @@ mod rules;
 mod standard;
 pub(crate) mod state_sync;
 mod statements;
+mod witness;
 
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -61,6 +62,8 @@ enum Benchmark {
     Archive(archive::ArchiveOptions),
     /// The rate, the lag and the memory of `quipu mirror`, on SQLite and PostgreSQL in alternating runs.
     Mirror(mirror::MirrorOptions),
+    /// A witness's CPU time relative to a node's, and the time, memory and disk space in which a new one catches up.
+    Witness(witness::WitnessOptions),
     /// A lower bound for the latency of a put on three nodes, without a consensus engine.
     Floor,
     /// The CPU time and the bytes written for a put as one store grows, without a network.
@@ -133,6 +136,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::Statements(programs)) => statements::run(root, programs),
         Some(Benchmark::Archive(options)) => archive::run(root, options),
         Some(Benchmark::Mirror(options)) => mirror::run(root, options),
+        Some(Benchmark::Witness(options)) => witness::run(root, options),
         Some(Benchmark::Floor) => run_cargo(root, "run --release --example floor"),
         Some(Benchmark::Throughput {
             puts,

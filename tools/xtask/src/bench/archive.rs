@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use procfs::process::Process;
 
 use super::Programs;
 use super::network::Network;
+use super::nodes::cpu_seconds;
 use super::report::median;
 use crate::cleanup::CleanupGuard;
 use crate::command;
@@ -133,15 +134,14 @@ pub(super) fn measure(command: &mut Command) -> anyhow::Result<Usage> {
     };
     let seconds = started.elapsed().as_secs_f64();
     ensure!(child.wait()?.success(), "`{}` failed", command::display(command));
-    let ticks = u32::try_from(stat.utime.saturating_add(stat.stime)).context("the command ran too long")?;
     Ok(Usage {
         seconds,
-        cpu_seconds: f64::from(ticks) / f64::from(u32::try_from(procfs::ticks_per_second())?),
+        cpu_seconds: cpu_seconds(&stat)?,
         peak_mib: peak_kib.div_euclid(1024),
     })
 }
 
-fn size_of_tree(path: &Path) -> anyhow::Result<u64> {
+pub(super) fn size_of_tree(path: &Path) -> anyhow::Result<u64> {
     if !path.is_dir() {
         return Ok(fs::metadata(path)?.len());
     }

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -59,4 +60,12 @@ pub(super) fn executed_height(address: &str) -> anyhow::Result<u64> {
     let status: Value = serde_json::from_slice(&get(&mut connect(address)?, "/v1/status")?)?;
     let height = field(&status, "/executed").parse();
     height.with_context(|| format!("the status of {address} has no executed height"))
+}
+
+/// The first sample of the metric `name` that is served at `address`.
+pub(super) fn metric<T: FromStr>(address: &str, name: &str) -> anyhow::Result<T> {
+    let text = String::from_utf8(get(&mut connect(address)?, "/metrics")?)?;
+    let sample = text.lines().find(|line| line.split(['{', ' ']).next() == Some(name));
+    let value = sample.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+    value.with_context(|| format!("{address} does not report {name}"))
 }

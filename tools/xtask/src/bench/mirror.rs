@@ -3,7 +3,7 @@
 //! Each round has a new network and a new PostgreSQL server, and starts with the other database. The ledger's peak rate
 //! is measured in the same round, so that drift in the machine's speed affects both sides of a ratio.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::num::NonZeroU32;
 use std::path::Path;
 use std::process::Command;
@@ -16,8 +16,8 @@ use quipu_testkit::{PostgresServer, Process};
 use super::archive::measure;
 use super::network::{Network, PATIENCE};
 use super::nodes::Nodes;
-use super::report::{Metric, field, median, median_and_range};
-use super::{HEADLINE, Programs, http};
+use super::report::{Figures, median};
+use super::{Programs, http};
 use crate::cleanup::CleanupGuard;
 use crate::setup;
 
@@ -42,18 +42,6 @@ pub(crate) struct MirrorOptions {
     seconds: NonZeroU32,
 }
 
-/// The values of each figure, one for each round.
-#[derive(Default)]
-struct Figures(BTreeMap<String, Vec<f64>>);
-
-impl Figures {
-    fn add(&mut self, subject: &str, name: &str, value: f64) {
-        let label = format!("{subject:10} {name:36}");
-        println!("{label} {value:.2}");
-        self.0.entry(label).or_default().push(value);
-    }
-}
-
 pub(super) fn run(root: &Path, options: &MirrorOptions) -> anyhow::Result<()> {
     ensure!(options.short < options.long, "--long must be greater than --short");
     let postgres = setup::downloads::postgresql(&setup::target_directory(root)?);
@@ -72,10 +60,7 @@ pub(super) fn run(root: &Path, options: &MirrorOptions) -> anyhow::Result<()> {
             run_round(&network, databases, options, &mut figures)
         })?;
     }
-    println!("\n== median (lowest to highest)");
-    for (label, values) in &figures.0 {
-        println!("{label} {}", median_and_range(values, 2).unwrap_or_default());
-    }
+    figures.print_medians();
     Ok(())
 }
 
@@ -89,10 +74,7 @@ fn run_round(
     let nodes = Nodes::of(network)?;
     let (mut peak, mut written) = (0.0_f64, 0);
     for (chain, puts) in [("short", options.short.get()), ("long", options.long.get())] {
-        peak = peak.max(load(
-            network,
-            &format!("--transactions {}", puts.saturating_sub(written)),
-        )?);
+        peak = peak.max(network.headline_rate(&format!("--transactions {}", puts.saturating_sub(written)))?);
         written = puts;
         figures.add("ledger", &format!("{chain} chain: peak puts a second"), peak);
         nodes.wait_until_idle()?;
@@ -134,13 +116,6 @@ fn mirror(network: &Network, server: Option<&PostgresServer>, name: &str) -> Com
     }
 }
 
-/// Runs the headline workload with further `options`, and returns the rate that it reached.
-fn load(network: &Network, options: &str) -> anyhow::Result<f64> {
-    let report = network.bench(&format!("{HEADLINE} {options}"))?;
-    ensure!(field(&report, "/failed") == "0", "puts were refused: {report}");
-    Metric::At("/rate").read(&report).context("the report has no rate")
-}
-
 /// Follows a load. Returns its rate, and for a sample of its blocks the seconds from execution to the mirror's commit.
 fn follow(network: &Network, nodes: &Nodes, mut mirror: Command, options: &str) -> anyhow::Result<(f64, Vec<f64>)> {
     let metrics = quipu_testkit::reserve_address().to_string();
@@ -159,7 +134,7 @@ fn follow(network: &Network, nodes: &Nodes, mut mirror: Command, options: &str) 
         anyhow::Ok(())
     };
     let rate = thread::scope(|scope| {
-        let running = scope.spawn(|| load(network, options));
+        let running = scope.spawn(|| network.headline_rate(options));
         while !running.is_finished() {
             let height = nodes.greatest_height()?;
             pending.extend((height > newest).then(|| (height, Instant::now())));
@@ -177,8 +152,5 @@ fn follow(network: &Network, nodes: &Nodes, mut mirror: Command, options: &str) 
 
 /// The last block that the mirror with this metrics address has committed to its database.
 fn mirrored_height(address: &str) -> anyhow::Result<u64> {
-    let text = String::from_utf8(http::get(&mut http::connect(address)?, "/metrics")?)?;
-    let sample = text.lines().find(|line| line.starts_with("quipu_mirror_height{"));
-    let height = sample.and_then(|line| line.rsplit(' ').next()?.parse().ok());
-    height.context("the mirror reports no height")
+    http::metric(address, "quipu_mirror_height")
 }

@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use procfs::process::Process;
+use procfs::process::{Process, Stat};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -99,6 +99,12 @@ impl Nodes {
         self.processes.iter().map(read).collect()
     }
 
+    /// The mean CPU time that the nodes have used since their start.
+    pub(super) fn mean_cpu_seconds(&self) -> anyhow::Result<f64> {
+        let each = self.processes.iter().map(|process| cpu_seconds(&process.stat()?));
+        Ok(each.sum::<anyhow::Result<f64>>()? / f64::from(u32::try_from(self.processes.len())?))
+    }
+
     /// The last block that any of the nodes has executed.
     pub(super) fn greatest_height(&self) -> anyhow::Result<u64> {
         let mut heights = self.addresses.iter().map(|address| http::executed_height(address));
@@ -110,6 +116,12 @@ impl Nodes {
         heights.dedup();
         matches!(heights.as_slice(), [Some(_)])
     }
+}
+
+/// The user and system time of a process.
+pub(super) fn cpu_seconds(stat: &Stat) -> anyhow::Result<f64> {
+    let ticks = u32::try_from(stat.utime.saturating_add(stat.stime)).context("the process ran too long")?;
+    Ok(f64::from(ticks) / f64::from(u32::try_from(procfs::ticks_per_second())?))
 }
 
 fn usage(process: &Process) -> Option<Usage> {

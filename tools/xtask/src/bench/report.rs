@@ -1,5 +1,6 @@
-//! Reads figures from the JSON reports of `quipu bench`.
+//! Reads figures from the JSON reports of `quipu bench`, and summarises them.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Context;
@@ -21,6 +22,25 @@ impl Metric {
                 let processes = report.get("processes")?.as_array()?;
                 processes.iter().map(|process| process.get(*name)?.as_f64()).sum()
             }
+        }
+    }
+}
+
+/// The values of each figure, one for each round.
+#[derive(Default)]
+pub(super) struct Figures(BTreeMap<String, Vec<f64>>);
+
+impl Figures {
+    pub(super) fn add(&mut self, subject: &str, name: &str, value: f64) {
+        let label = format!("{subject:10} {name:36}");
+        println!("{label} {value:.2}");
+        self.0.entry(label).or_default().push(value);
+    }
+
+    pub(super) fn print_medians(&self) {
+        println!("\n== median (lowest to highest)");
+        for (label, values) in &self.0 {
+            println!("{label} {}", median_and_range(values, 2).unwrap_or_default());
         }
     }
 }
