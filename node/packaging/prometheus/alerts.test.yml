@@ -274,3 +274,56 @@ tests:
         exp_alerts:
           - exp_labels: {instance: c, job: quipu-mirror, severity: warning}
             exp_annotations: {summary: the mirror c is unreachable}
+  # Witness a saw one conflict before its first scrape, and then lost its feeders. On b the ledger is idle, the feeder has
+  # a short outage, and a stranger asks for blocks that do not exist. Witness c has exited.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_witness_feeder_silence_seconds{instance="a"}', values: "0+60x10"}
+      - {series: 'quipu_witness_feeder_silence_seconds{instance="b"}', values: "1x5 60 120 180 1"}
+      - {series: 'quipu_witness_head_age_seconds{instance="b"}', values: "0+60x10"}
+      - {series: 'quipu_witness_conflicts_total{instance="a"}', values: "1x10"}
+      - {series: 'quipu_witness_conflicts_total{instance="b"}', values: "0x10"}
+      - {series: 'quipu_witness_refused_cosignatures_total{instance="b"}', values: "0+5x10"}
+      - {series: 'up{instance="a", job="quipu-witness"}', values: "1x10"}
+      - {series: 'up{instance="c", job="quipu-witness"}', values: "1 0x9"}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuipuWitnessDown
+        exp_alerts:
+          - exp_labels: {instance: c, job: quipu-witness, severity: warning}
+            exp_annotations: {summary: the witness c is unreachable}
+      - eval_time: 8m
+        alertname: QuipuWitnessNotFed
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations: {summary: no feeder reaches the witness a}
+      - eval_time: 1m
+        alertname: QuipuWitnessConflict
+        exp_alerts:
+          - exp_labels: {instance: a, severity: critical}
+            exp_annotations: {summary: a feeder has shown the witness a another history}
+  # Feeder a finds the regulator on another chain, while the auditor has only a short outage. Feeder c has exited.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_feeder_lag_seconds{instance="a", witness="regulator"}', values: "0+60x10"}
+      - {series: 'quipu_feeder_lag_seconds{instance="a", witness="auditor"}', values: "1x5 60 120 180 1"}
+      - {series: 'quipu_feeder_fork{instance="a", witness="regulator"}', values: "0 1x9"}
+      - {series: 'quipu_feeder_fork{instance="a", witness="auditor"}', values: "0x10"}
+      - {series: 'up{instance="a", job="quipu-feeder"}', values: "1x10"}
+      - {series: 'up{instance="c", job="quipu-feeder"}', values: "1 0x9"}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuipuFeederDown
+        exp_alerts:
+          - exp_labels: {instance: c, job: quipu-feeder, severity: warning}
+            exp_annotations: {summary: the feeder c is unreachable}
+      - eval_time: 8m
+        alertname: QuipuWitnessLags
+        exp_alerts:
+          - exp_labels: {instance: a, witness: regulator, severity: warning}
+            exp_annotations: {summary: the witness regulator lags behind the node of a}
+      - eval_time: 1m
+        alertname: QuipuWitnessFork
+        exp_alerts:
+          - exp_labels: {instance: a, witness: regulator, severity: critical}
+            exp_annotations: {summary: the witness regulator and the node of a have different histories}

@@ -144,3 +144,35 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "the mirror {{ $labels.instance }} lags behind {{ $labels.ledger }}"}
+      # These three are for a witness's operator, who may have no access to a node or a feeder.
+      - alert: QuipuWitnessDown
+        expr: up{job="quipu-witness"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "the witness {{ $labels.instance }} is unreachable"}
+      # The age of its last block would also grow on an idle ledger.
+      - alert: QuipuWitnessNotFed
+        expr: quipu_witness_feeder_silence_seconds > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "no feeder reaches the witness {{ $labels.instance }}"}
+      # Not `increase`, which misses a conflict before the first scrape, and lets a single one be forgotten.
+      - alert: QuipuWitnessConflict
+        expr: quipu_witness_conflicts_total > 0
+        labels: {severity: critical}
+        annotations: {summary: "a feeder has shown the witness {{ $labels.instance }} another history"}
+      # These three are for a feeder's operator.
+      - alert: QuipuFeederDown
+        expr: up{job="quipu-feeder"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "the feeder {{ $labels.instance }} is unreachable"}
+      - alert: QuipuWitnessLags
+        expr: quipu_feeder_lag_seconds > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "the witness {{ $labels.witness }} lags behind the node of {{ $labels.instance }}"}
+      - alert: QuipuWitnessFork
+        expr: quipu_feeder_fork == 1
+        labels: {severity: critical}
+        annotations: {summary: "the witness {{ $labels.witness }} and the node of {{ $labels.instance }} have different histories"}

@@ -20,10 +20,12 @@ const TEST_INSTALL: &str = include_str!("package/test_install.sh");
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const COMPOSE: &str = "node/packaging/docker/compose.yaml";
 /// The systemd units in `node/packaging`.
-const UNITS: [&str; 3] = [
+const UNITS: [&str; 5] = [
     "quipu-node.service",
     "quipu-archive-peer.service",
     "quipu-mirror.service",
+    "quipu-witness.service",
+    "quipu-feeder.service",
 ];
 
 /// `cargo xtask package`.

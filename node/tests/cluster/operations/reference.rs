@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use quipu_node::api::admin::archive_peer::PEER_CATALOGUE;
 use quipu_node::api::admin::metrics::CATALOGUE;
 use quipu_node::config::{ConfigFile, ExtraSections};
+use quipu_node::witness;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
@@ -181,6 +182,11 @@ fn metrics() -> String {
     for metric in PEER_CATALOGUE {
         writeln!(page, "| `{}` | {}. |", metric.name, metric.help).unwrap();
     }
+    page += "\n## Witnesses\n\nA [witness](witnesses.md) serves these in the same way. Its feeders have \
+             [their own](witnesses.md#monitoring).\n\n| metric | meaning |\n| --- | --- |\n";
+    for metric in witness::CATALOGUE {
+        writeln!(page, "| `{}` | {}. |", metric.name, metric.help).unwrap();
+    }
     page
 }
 
@@ -224,8 +230,13 @@ fn spoken_of(text: &str) -> BTreeSet<String> {
 fn whatever_metric_is_looked_at_exists() {
     let names = CATALOGUE.iter().map(|metric| metric.name);
     let names = names.chain(PEER_CATALOGUE.iter().map(|metric| metric.name));
-    // The mirror is not part of this crate. Its own tests read this metric.
-    let names = names.chain(["quipu_mirror_lag_seconds"]);
+    let names = names.chain(witness::CATALOGUE.iter().map(|metric| metric.name));
+    // The mirror and the feeder are not part of this crate. Their own tests read these metrics.
+    let names = names.chain([
+        "quipu_mirror_lag_seconds",
+        "quipu_feeder_lag_seconds",
+        "quipu_feeder_fork",
+    ]);
     let known: BTreeSet<String> = names.map(str::to_owned).collect();
     for file in [
         "node/packaging/prometheus/alerts.yml",

@@ -25,6 +25,16 @@ wait_for() {
 }
 # Other tests may be using the node's default ports on 127.0.0.1.
 move() { sed -i "s/\"127\.0\.0\.1:/\"$host:/" "$1/node.toml"; }
+# Prints the setting $2 of the unit quipu-$1.
+setting() { sed -n "s/^$2=//p" "/usr/lib/systemd/system/quipu-$1.service"; }
+# Starts the command of the unit quipu-$1 as its user, with the variable $2.
+start_unit() {
+    env "$2" setpriv --reuid="$(setting "$1" User)" --regid="$(setting "$1" Group)" --init-groups --no-new-privs \
+        --bounding-set=-all sh -c \
+        "umask $(setting "$1" UMask) && cd $(setting "$1" WorkingDirectory) && exec $(setting "$1" ExecStart)" \
+        >"$1.log" 2>&1 &
+    nodes="$! $nodes"
+}
 
 cd /tmp
 dpkg --install /quipu.deb
@@ -68,20 +78,36 @@ wait_for quipu --network genesis.toml archive create one --to "ring://$host:7600
 home=/var/lib/quipu-mirror
 install -o quipu-mirror -m 0600 genesis.toml "$home/"
 install -o quipu-mirror -m 0600 client.key "$home/member.key"
-setting() { sed -n "s/^$1=//p" /usr/lib/systemd/system/quipu-mirror.service; }
-env "$(setting Environment)" \
-    setpriv --reuid="$(setting User)" --regid="$(setting Group)" --init-groups --no-new-privs --bounding-set=-all \
-    sh -c "umask $(setting UMask) && cd $(setting WorkingDirectory) && exec $(setting ExecStart)" >mirror.log 2>&1 &
-nodes="$! $nodes"
+start_unit mirror "$(setting mirror Environment)"
 wait_for grep -q 'at block' mirror.log
 quipu --network genesis.toml tx put greeting written-while-following --key client.key
 # The chroot has no sqlite3. The mirror's group must be able to read the database.
 wait_for setpriv --reuid=65534 --regid=quipu-mirror --clear-groups grep -q written-while-following "$home/ledger.db-wal"
+
+home=/var/lib/quipu-witness
+install -o quipu-witness -m 0600 genesis.toml "$home/"
+setpriv --reuid=quipu-witness --regid=quipu-witness --init-groups \
+    quipu-node witness --init --dir "$home/data" --genesis "$home/genesis.toml" >created
+cat >witnesses.toml <<END
+network = "$(sed -n 's/^network  *//p' created)"
+threshold = 1
+[[witness]]
+name = "regulator"
+key = "$(sed -n 's/^key  *//p' created)"
+address = "$host:7800"
+END
+start_unit witness "QUIPU_WITNESS_OPTIONS=--listen $host:7800 --feeder $(quipu key show client.key)"
+install -o quipu-feeder -m 0600 genesis.toml witnesses.toml /var/lib/quipu-feeder/
+install -o quipu-feeder -m 0600 client.key /var/lib/quipu-feeder/member.key
+start_unit feeder QUIPU_FEEDER_OPTIONS=
+id=$(quipu --network genesis.toml tx put greeting witnessed --key client.key | cut -d' ' -f1)
+wait_for quipu --network genesis.toml receipt get "$id" --witnesses witnesses.toml --out receipt --key client.key
+
 for process in $nodes; do
     kill "$process"
     wait "$process"
 done
-say "a node of the package took a transaction, an archive peer and a mirror stored it, and all ended when told to"
+say "a node of the package took a transaction, an archive peer and a mirror stored it, a witness cosigned, and all ended when told to"
 
 # Run the compose file's commands without Docker, in a folder instead of a volume.
 mkdir trial
@@ -111,5 +137,6 @@ dpkg --remove quipu
 test -s /var/lib/quipu/node.key
 dpkg --purge quipu
 test -s /var/lib/quipu-mirror/ledger.db
+test -s /var/lib/quipu-witness/data/head
 test -s /var/lib/quipu/node.key
 say "the package is gone, and the node's key and chain are not"
