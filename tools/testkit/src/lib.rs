@@ -16,6 +16,7 @@ mod relay;
 mod s3;
 mod scripted;
 mod spark;
+mod ssh_agent;
 mod wait;
 
 use std::env;
@@ -30,6 +31,7 @@ pub use relay::Relay;
 pub use s3::S3Server;
 pub use scripted::ScriptedServer;
 pub use spark::SparkCluster;
+pub use ssh_agent::SshAgent;
 #[cfg(feature = "tokio")]
 pub use wait::wait_for_async;
 pub use wait::{wait_for, wait_until};

@@ -233,7 +233,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 #[track_caller]
-fn must<T>(action: &str, result: io::Result<T>) -> T {
+pub(crate) fn must<T>(action: &str, result: io::Result<T>) -> T {
     match result {
         Ok(value) => value,
         Err(error) => panic!("cannot {action}: {error}"),

@@ -60,7 +60,11 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
         suite.check("Rust API of the latest release", |suite| {
             api::check_semver(root, &suite.environment)
         });
-        suite.run_tests("tests of the full tier only", suite.test_runner(Some("full_tier::")))?;
+        let mut runner = suite.test_runner(Some("full_tier::"));
+        if setup::prepare(root, Purpose::Pkcs11, false).is_ok() {
+            runner.env(quipu_testkit::SshAgent::PKCS11_TOOLS, &suite.target);
+        }
+        suite.run_tests("tests of the full tier only", runner)?;
         suite.spark()?;
         suite.check("benchmark against etcd", |suite| {
             bench::ratios::check(root, &suite.output_folder().join("release"))

@@ -17,7 +17,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, bail, ensure};
-use quipu_testkit::PostgresServer;
+use quipu_testkit::{PostgresServer, SshAgent};
 
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
@@ -27,12 +27,13 @@ use pattern::Bindings;
 use shell::Shell;
 
 /// Optional tools: how a command uses one, a shell line that succeeds if it works, and what to say if it does not.
-const TOOLS: [(&str, &str, &str); 5] = [
+const TOOLS: [(&str, &str, &str); 6] = [
     (
         "sqlite3 ",
         "sqlite3 :memory: \"SELECT '{}' ->> 'a'\"",
         "no sqlite3 of version 3.38 or later",
     ),
+    ("ssh-add ", "command -v ssh-agent", "ssh-agent is not installed"),
     ("curl ", "curl --version", "curl is not installed"),
     (
         "python3 ",
@@ -98,8 +99,14 @@ pub(crate) fn check(root: &Path, page: &str, programs: &Path) -> anyhow::Result<
         };
         database = Some(PostgresServer::start_with(&postgres, "")?);
     }
+    let needs_agent = steps.iter().any(|step| step.command.contains("ssh-add "));
+    let agent = needs_agent.then(SshAgent::start).flatten();
     CleanupGuard::scope("manual", &programs.join("quipu"), |folder| {
-        run_commands(page, &steps, &Shell::new(root, programs, folder, database.as_ref())?)
+        let shell = Shell::new(root, programs, folder, database.as_ref())?;
+        if let Some(agent) = &agent {
+            shell.run(&format!("export SSH_AUTH_SOCK='{}'", agent.socket().display()))?;
+        }
+        run_commands(page, &steps, &shell)
     })?;
     println!("{page}: {} commands print the expected output", steps.len());
     Ok(Outcome::Passed)

@@ -39,6 +39,8 @@ pub(crate) enum Purpose {
     Tests,
     /// Running Spark, which only the full tier and `cargo xtask spark` do.
     Spark,
+    /// Signing with a PKCS#11 token, which only the full tier does.
+    Pkcs11,
     /// Running etcd, which only the full tier and `cargo xtask bench ratios --etcd` do.
     Etcd,
     /// Comparing the Rust API with a release, which only the full tier and `cargo xtask api` do.
@@ -52,6 +54,7 @@ impl Purpose {
             Self::Package => &[needs::BUILD, needs::PACKAGE],
             Self::Tests => &[needs::BUILD, needs::TESTS],
             Self::Spark => &[needs::SPARK],
+            Self::Pkcs11 => &[needs::PKCS11],
             Self::Etcd => &[needs::ETCD],
             Self::Semver => &[needs::SEMVER],
         };

@@ -50,7 +50,7 @@ impl Shell {
             .env("LC_ALL", "C.UTF-8")
             .env("NO_COLOR", "1");
         for (name, _) in std::env::vars_os() {
-            if ["QUIPU_", "PG"]
+            if ["QUIPU_", "PG", "SSH_"]
                 .iter()
                 .any(|prefix| name.to_string_lossy().starts_with(prefix))
             {

@@ -15,6 +15,7 @@ const CARGO_DENY: &str = "cargo-deny@0.19.0";
 const CARGO_SEMVER_CHECKS: &str = "cargo-semver-checks@0.51.0";
 /// Version 4.18 works too, but stalls writes until 15 seconds after its start.
 const SEAWEEDFS: &str = "seaweedfs=4.09";
+const OPENSSH: &str = "openssh=10.5p1";
 
 /// `cargo deb`, which makes the package.
 pub(crate) fn cargo_deb(target: &Path) -> Option<PathBuf> {
@@ -103,6 +104,10 @@ pub(super) fn install_seaweedfs(target: &Path) {
     from_conda_forge(SEAWEEDFS, &target.join("seaweedfs"));
 }
 
+pub(super) fn install_openssh(target: &Path) {
+    from_conda_forge(OPENSSH, &target.join("openssh"));
+}
+
 /// Installs a package into `folder` if micromamba is on the `PATH`. Returns whether it succeeded.
 fn from_conda_forge(package: &str, folder: &Path) -> bool {
     let mut conda = Command::new("micromamba");
@@ -132,6 +137,12 @@ pub(super) fn install_prometheus(target: &Path) {
 
 pub(super) fn install_nginx(target: &Path) {
     unpack("nginx", &target.join("nginx"));
+}
+
+pub(super) fn install_softhsm(target: &Path) {
+    for package in ["libsofthsm2", "softhsm2"] {
+        unpack(package, &target.join("softhsm"));
+    }
 }
 
 pub(super) fn install_etcd(target: &Path) {

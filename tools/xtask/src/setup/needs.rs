@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quipu_testkit::SshAgent;
+
 use super::{downloads, javascript, libclang, python, spark};
 use crate::command;
 
@@ -73,6 +75,9 @@ pub(super) const TESTS: &[Need] = &[
     },
     debian("curl", "runs the manual's HTTP examples", |_| {
         version("curl", &["--version"])
+    }),
+    debian("openssh-client", "holds keys in its agent", |_| {
+        location(quipu_testkit::find_program("ssh-agent"))
     }),
     debian("sqlite3", "runs the manual's SQL queries", |_| {
         version("sqlite3", &["--version"])
@@ -235,6 +240,36 @@ pub(super) const SPARK: &[Need] = &[
         find: spark::describe,
         package: None,
         install: Some((FROM_PYPI, spark::install)),
+        optional: false,
+    },
+];
+
+pub(super) const PKCS11: &[Need] = &[
+    Need {
+        name: "OpenSSH 10",
+        why: "signs with Ed25519 keys over PKCS#11",
+        advice: "put micromamba on the PATH",
+        find: |target| location(target.join(SshAgent::PKCS11_AGENT).canonicalize().ok()),
+        package: None,
+        install: Some((
+            "from conda-forge into the target folder, if micromamba is installed",
+            downloads::install_openssh,
+        )),
+        optional: false,
+    },
+    Need {
+        name: "SoftHSM",
+        why: "is the PKCS#11 token in a test",
+        advice: "check that `apt-get download softhsm2 libsofthsm2` works",
+        find: |target| {
+            let module = target.join(SshAgent::SOFTHSM_MODULE);
+            location((module.exists() && target.join(SshAgent::SOFTHSM_UTIL).exists()).then_some(module))
+        },
+        package: None,
+        install: Some((
+            "by unpacking Debian's packages into the target folder",
+            downloads::install_softhsm,
+        )),
         optional: false,
     },
 ];
