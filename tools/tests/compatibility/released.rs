@@ -6,6 +6,7 @@
 //!
 //! `tools/xtask/src/released.rs` lists the releases, and the modules that do not apply to each.
 
+mod agent;
 mod archive;
 mod cli;
 mod clients;

@@ -29,6 +29,7 @@ mod site;
 
 // Tests.
 mod addresses;
+mod agent;
 mod archive;
 mod archive_storage;
 mod assets;
@@ -83,3 +84,4 @@ mod upgrades;
 mod usage;
 mod verifiers;
 mod verify;
+mod witness;

@@ -8,6 +8,7 @@
     reason = "test code: a panic is a finding"
 )]
 
+pub(crate) mod agent;
 pub(crate) mod daemon;
 pub(crate) mod network;
 pub(crate) mod web;
@@ -83,6 +84,8 @@ pub(crate) fn command(dir: &Path, words: &[impl AsRef<OsStr>]) -> Command {
         "QUIPU_OUTPUT",
         "QUIPU_PASSPHRASE",
         "QUIPU_NODE_BIN",
+        "QUIPU_CONNECT_KEY",
+        "SSH_AUTH_SOCK",
     ] {
         command.env_remove(name);
     }

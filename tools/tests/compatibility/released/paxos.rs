@@ -174,7 +174,7 @@ fn count_in_logs(network: &Network, message: &str) -> usize {
 }
 
 #[track_caller]
-fn run_python_verifier(network: &Network, arguments: &[&str]) {
+pub(super) fn run_python_verifier(network: &Network, arguments: &[&str]) {
     let mut verifier = Command::new("python3");
     verifier.arg("-B").arg(source("tools/verifiers/verify.py"));
     verifier.args(arguments).args(["--genesis", "genesis.toml"]);

@@ -1,0 +1,143 @@
+//! An agent that is missing, locked or faulty gives a clear error, and nothing is sent or saved.
+
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{fs, thread};
+
+use serde_json::Value;
+
+use crate::run::agent::{APPROVE, AgentNetwork};
+use crate::run::said;
+
+const PUT: &str = "tx put never v";
+/// Here the agent's first signature is that of the transaction, not of a handshake.
+const CONNECTED_PUT: &str = "tx put never v --connect-key reader.key";
+const SIGN_RESPONSE: u8 = 14;
+
+#[test]
+fn a_failing_agent_is_named_and_nothing_is_sent() {
+    let Some(net) = AgentNetwork::new() else { return };
+    let _node = net.found();
+    net.agent
+        .add_key_with(&net.network.path("cara.pub"), "ed25519", &["-c"]);
+    net.ok("key generate reader.key");
+    net.ok(&format!("member add reader reader.key {APPROVE}"));
+    net.ok(&format!("member add cara cara.pub --role writer {APPROVE}"));
+
+    the_real_agent_cannot_sign(&net);
+    a_mock_agent_answers_badly(&net);
+    net.ok(CONNECTED_PUT);
+    assert_eq!(net.ok("history never")["entries"].as_array().unwrap().len(), 1);
+}
+
+fn the_real_agent_cannot_sign(net: &AgentNetwork) {
+    check(
+        net.command(PUT).env_remove("SSH_AUTH_SOCK"),
+        "no_agent",
+        "SSH_AUTH_SOCK",
+    );
+    check(&mut through(net, &net.network.path("gone"), PUT), "no_agent", "gone");
+
+    let with_key = |line: &str, file: &str| net.command(&format!("{line} --key agent:{file}"));
+    net.agent
+        .ssh_add(&["-d", net.network.path("bob.pub").to_str().unwrap()]);
+    check(&mut with_key(PUT, "bob.pub"), "agent_key_missing", "ssh-add");
+    net.agent.add_key(&net.network.path("ecdsa.pub"), "ecdsa");
+    check(&mut with_key(PUT, "ecdsa.pub"), "key_file", "ssh-ed25519");
+    for line in [PUT, CONNECTED_PUT] {
+        check(&mut with_key(line, "cara.pub"), "agent_refused", "refused");
+    }
+    net.ok("get greeting --key agent:cara.pub --connect-key reader.key");
+
+    net.agent.ssh_add(&["-x"]);
+    check(&mut net.command(PUT), "agent_key_missing", "locked");
+    net.agent.ssh_add(&["-X"]);
+    net.run("bench").expect(2);
+}
+
+fn a_mock_agent_answers_badly(net: &AgentNetwork) {
+    net.ok("member revoke bob --administrator agent:acme.pub --sign revoke.request");
+    net.ok("genesis new --name other --out other.toml acme.toml bank.toml");
+    fs::write(net.network.path("rows.csv"), "id,n\nnever,1\n").unwrap();
+    let files = || ["revoke.request", "other.toml"].map(|file| fs::read(net.network.path(file)).unwrap());
+    let before = files();
+
+    let wrong = mock(net, "wrong", |frame| *frame.last_mut().unwrap() ^= 1);
+    for line in [
+        PUT,
+        CONNECTED_PUT,
+        "network status",
+        "tx import rows.csv --key id --connect-key reader.key",
+        "request sign revoke.request --administrator agent:bank.pub --connect-key reader.key",
+        "genesis sign other.toml --key agent:acme.pub",
+    ] {
+        check(
+            &mut through(net, &wrong, line),
+            "agent_bad_signature",
+            "invalid signature",
+        );
+    }
+    assert_eq!(files(), before);
+
+    let (huge, silent) = (
+        mock(net, "huge", |frame| frame[0] = 0xff),
+        mock(net, "silent", Vec::clear),
+    );
+    check(&mut through(net, &huge, PUT), "agent_protocol", "agent");
+    thread::scope(|scope| {
+        for line in [PUT, CONNECTED_PUT] {
+            let mut command = through(net, &silent, &format!("{line} --timeout 3s"));
+            scope.spawn(move || check(&mut command, "agent_timeout", "in time"));
+        }
+    });
+}
+
+/// Asserts that the command fails with `code` and a hint, and that the error contains `text`.
+#[track_caller]
+fn check(command: &mut Command, code: &str, text: &str) {
+    println!("{:?}", command.get_args());
+    let output = said(command).expect(1);
+    let error = &serde_json::from_str::<Value>(output.err.lines().last().unwrap()).unwrap()["error"];
+    assert_eq!(error["code"], code, "{error}");
+    let explanation = format!("{} {}", error["message"], error["hint"]);
+    assert!(error["hint"].is_string() && explanation.contains(text), "{error}");
+}
+
+fn through(net: &AgentNetwork, socket: &Path, line: &str) -> Command {
+    let mut command = net.command(line);
+    command.env("SSH_AUTH_SOCK", socket);
+    command
+}
+
+/// Starts a proxy of the test's agent that applies `change` to each frame with a signature. Returns its socket.
+fn mock(net: &AgentNetwork, name: &str, change: fn(&mut Vec<u8>)) -> PathBuf {
+    let (socket, real) = (net.network.path(name), net.agent.socket());
+    let listener = UnixListener::bind(&socket).unwrap();
+    thread::spawn(move || {
+        for mut client in listener.incoming().flatten() {
+            let mut agent = UnixStream::connect(&real).unwrap();
+            thread::spawn(move || -> io::Result<()> {
+                loop {
+                    agent.write_all(&read_frame(&mut client)?)?;
+                    let mut response = read_frame(&mut agent)?;
+                    if response[4] == SIGN_RESPONSE {
+                        change(&mut response);
+                    }
+                    client.write_all(&response)?;
+                }
+            });
+        }
+    });
+    socket
+}
+
+/// Reads one message of the agent protocol, with its length prefix.
+fn read_frame(stream: &mut UnixStream) -> io::Result<Vec<u8>> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length)?;
+    let mut frame = length.to_vec();
+    stream.take(u32::from_be_bytes(length).into()).read_to_end(&mut frame)?;
+    Ok(frame)
+}
