@@ -68,7 +68,7 @@ fn a_mock_agent_answers_badly(net: &AgentNetwork) {
     for line in [
         PUT,
         CONNECTED_PUT,
-        "network status",
+        "--network genesis.toml network status",
         "tx import rows.csv --key id --connect-key reader.key",
         "request sign revoke.request --administrator agent:bank.pub --connect-key reader.key",
         "genesis sign other.toml --key agent:acme.pub",
