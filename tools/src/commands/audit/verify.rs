@@ -161,7 +161,8 @@ impl Verify {
         let (mut json, mut text) = (report_json(&audit), report_text(&audit));
         if let Some(witnessed) = witnessed.filter(|_| audit.report.ok()) {
             let later = audit.report.height.since(witnessed.block().0).to_string();
-            text += &format!("\n{witnessed}\nnot witnessed {later} later blocks");
+            let blocks = if later == "1" { "block" } else { "blocks" };
+            text += &format!("\n{witnessed}\nnot witnessed {later} later {blocks}");
             json = with_fields(
                 json,
                 [("witnessed", to_json(witnessed)), ("not_witnessed", json!(later))],

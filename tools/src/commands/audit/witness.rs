@@ -140,7 +140,8 @@ impl Witnessed {
             let text = format!("fewer than {} witnesses have cosigned: {reasons}", policy.threshold());
             return Err(if conflicts.is_empty() {
                 CliError::new(ExitKind::Unavailable, "not_witnessed", text).hint(
-                    "check that the witnesses, `quipu witness feed` and its node are running, or increase --timeout",
+                    "a witness or the feeder may be down, or the chain was rewritten; `quipu witness feed --once` \
+                     shows which",
                 )
             } else {
                 CliError::new(ExitKind::Verification, "witness_conflict", text).hint(FORK_HINT)

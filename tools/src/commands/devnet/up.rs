@@ -202,7 +202,11 @@ impl Up {
                 witnesses::configure(&devnet, count)?;
             }
             for daemon in DevnetWitnesses::open(&devnet.dir).all() {
-                children.extend(daemon.start(&devnet, timeout)?);
+                // The ledger does not depend on its witnesses, nor they on each other.
+                match daemon.start(&devnet, timeout) {
+                    Ok(child) => children.extend(child),
+                    Err(error) => output.note(format_args!("warning: {}", error.message)),
+                }
             }
             Ok(())
         };

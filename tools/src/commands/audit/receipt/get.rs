@@ -101,14 +101,13 @@ impl Get {
         });
         let (witnessed, cosignatures) = (witnessed.transpose(), cosignatures_of(&path));
         // A receipt without cosignatures is still valid, but it must not replace one that has them.
-        if witnessed.is_ok() || !cosignatures.exists() {
+        let is_kept = witnessed.is_err() && path.exists() && cosignatures.exists();
+        if !is_kept {
             std::fs::write(&path, &bytes).map_err(|error| CliError::file(&path, "write", &error))?;
         }
-        if witnessed.is_err() && !cosignatures.exists() {
-            output.note(format_args!(
-                "note: {} was written, but without cosignatures",
-                path.display()
-            ));
+        if witnessed.is_err() {
+            let effect = if is_kept { "is unchanged" } else { "has no cosignatures" };
+            output.note(format_args!("note: the receipt {} {effect}", path.display()));
         }
         let (file, length) = (path.display().to_string(), bytes.len());
         let mut json = with_fields(

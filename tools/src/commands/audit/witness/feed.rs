@@ -245,7 +245,11 @@ impl From<FeedError> for CliError {
                 (Rejected, "not_allowed", "`quipu key show` prints the key")
             }
             FeedError::Witness(WitnessCallError::Signer(error)) => return error.into(),
-            FeedError::Witness(_) => (Unavailable, "unreachable", "check its address and key in the policy"),
+            FeedError::Witness(_) => (
+                Unavailable,
+                "unreachable",
+                "check that it runs, and its address in the policy",
+            ),
             FeedError::Behind => (Unavailable, "behind", "ask its operator to check it"),
             _ => (Unavailable, "node_failed", "see `quipu network status`"),
         };

@@ -1,0 +1,235 @@
+//! End to end: witnesses of development networks, their feeder, and the commands that collect and verify cosignatures.
+
+mod dishonest;
+mod full_tier;
+
+use std::fs;
+
+use quipu_testkit::wait_for;
+use serde_json::Value;
+
+use crate::run::daemon::free_address;
+use crate::run::network::Network;
+use crate::run::{number, quipu, said, text, words};
+use crate::site::http_get;
+
+const POLICY: &str = "--witnesses witnesses.toml";
+const TRUST: &str = "--genesis genesis.toml --witnesses witnesses.toml";
+
+/// Starts `count` witnesses on reserved ports, so that they can be restarted, and returns the network's status.
+fn start_witnesses(net: &Network, count: u8) -> Value {
+    for name in (1..=count)
+        .map(|number| format!("witness{number}"))
+        .chain(["feeder".to_owned()])
+    {
+        fs::create_dir(net.path(&name)).unwrap();
+        fs::write(net.path(&name).join("address"), free_address()).unwrap();
+    }
+    net.ok(&format!("network up --detach --witnesses {count}"))
+}
+
+/// Writes a key, and returns the transaction's id once it has a receipt.
+fn put(net: &Network) -> String {
+    text(&net.ok("tx put key value --wait certified --timeout 60s")["id"])
+}
+
+/// Saves the witnessed receipt of `id` as `file`, verifies it, and returns its `witnessed` object.
+#[track_caller]
+fn receipt(net: &Network, id: &str, file: &str) -> Value {
+    let fetched = net.ok(&format!("receipt get {id} {POLICY} --out {file} --timeout 60s"));
+    let verified = net.ok(&format!("receipt verify {file} {TRUST}"));
+    assert_eq!(fetched["witnessed"], verified["witnessed"]);
+    assert!(number(&verified["witnessed"]["height"]) > number(&verified["height"]));
+    verified["witnessed"].clone()
+}
+
+fn signers(witnessed: &Value) -> Vec<String> {
+    Vec::from_iter(
+        witnessed["witnesses"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| text(&it["name"])),
+    )
+}
+
+/// Checks the exit code and the error code of a command, and returns its message.
+#[track_caller]
+fn fails(net: &Network, line: &str, exit: i32, code: &str) -> String {
+    let (actual, message) = net.run(line).expect(exit).error();
+    assert_eq!(actual, code, "{message}");
+    message
+}
+
+#[track_caller]
+fn wait_for_gauge(net: &Network, name: &str, witness: &str, is_wanted: impl Fn(u64) -> bool) {
+    let address = fs::read_to_string(net.path("feeder/address")).unwrap();
+    let prefix = format!("quipu_feeder_{name}{{witness=\"{witness}\"}} ");
+    wait_for(&prefix, || {
+        let page = http_get(&address, "/metrics");
+        let value = page.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap();
+        is_wanted(value.parse().unwrap()).then_some(()).ok_or(page)
+    });
+}
+
+#[test]
+fn witnesses_cosign_one_history_and_refuse_a_rewritten_one() {
+    let net = &Network::up(1);
+    put(net);
+    net.down();
+    said(
+        std::process::Command::new("cp")
+            .args(["-a", "node1", ".old"])
+            .current_dir(net.dir()),
+    )
+    .expect(0);
+    let status = start_witnesses(net, 4);
+    assert!(status["witnesses"][3]["pid"].is_u64() && status["feeder"]["pid"].is_u64());
+    fails(net, "network up --detach --witnesses 5", 2, "usage");
+    a_receipt_needs_the_cosignatures_of_its_own_block(net);
+    writes_go_on_without_a_feeder_and_without_witnesses(net);
+    every_kind_of_source_must_contain_the_cosigned_block(net);
+    a_rewritten_history_is_not_cosigned(net);
+}
+
+fn a_receipt_needs_the_cosignatures_of_its_own_block(net: &Network) {
+    assert_eq!(signers(&receipt(net, &put(net), "first")).len(), 3);
+    receipt(net, &put(net), "second");
+    let verify = |file: &str| format!("receipt verify first {TRUST} --cosignatures {file}");
+    let mut bytes = fs::read(net.path("first.cosignatures")).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(net.path("flipped"), bytes).unwrap();
+    fs::write(net.path("large"), [0; 5000]).unwrap();
+    for file in ["second.cosignatures", "flipped", "large", "first", "missing"] {
+        assert!(fails(net, &verify(file), 3, "not_witnessed").starts_with(file));
+    }
+    let policy = fs::read_to_string(net.path("witnesses.toml")).unwrap();
+    let network = text(&net.ok("network status")["network"]);
+    for (old, new, code) in [
+        ("threshold = 3", "threshold = 4", "not_witnessed"),
+        ("threshold = 3", "threshold = 2", "witness_policy"),
+        (&network, &"7".repeat(64), "witness_policy"),
+    ] {
+        fs::write(net.path("other.toml"), policy.replace(old, new)).unwrap();
+        fails(
+            net,
+            "receipt verify first --genesis genesis.toml --witnesses other.toml",
+            3,
+            code,
+        );
+    }
+    fails(net, "witness feed --witnesses other.toml", 3, "witness_policy");
+    fails(net, &format!("witness feed {POLICY} --node node9"), 2, "usage");
+}
+
+fn writes_go_on_without_a_feeder_and_without_witnesses(net: &Network) {
+    assert!(net.ok("network stop feeder --kill")["feeder"]["pid"].is_null());
+    let get = |id: &str, file: &str| format!("receipt get {id} {POLICY} --out {file} --timeout 1s");
+    // The failure must leave the earlier receipt with its cosignatures.
+    fails(net, &get(&put(net), "first"), 5, "not_witnessed");
+    net.ok(&format!("receipt verify first {TRUST}"));
+    let unlisted = format!("witness feed {POLICY} --once --key administrator.key --node node1");
+    fails(net, &unlisted, 6, "not_allowed");
+
+    for number in 1..=4 {
+        net.ok(&format!("network stop witness{number} --kill"));
+    }
+    let id = put(net);
+    fails(
+        net,
+        &format!("witness get {POLICY} --out none --timeout 100ms"),
+        5,
+        "not_witnessed",
+    );
+    for name in ["witness2", "witness3", "witness4", "feeder"] {
+        net.ok(&format!("network start {name}"));
+    }
+    assert_eq!(
+        signers(&receipt(net, &id, "third")),
+        ["witness2", "witness3", "witness4"]
+    );
+    assert!(
+        net.run_text("network status")
+            .out
+            .contains("witnesses.toml; 3 of 4 running; feeder running")
+    );
+    net.ok("network up --detach");
+}
+
+fn every_kind_of_source_must_contain_the_cosigned_block(net: &Network) {
+    net.ok("network stop feeder");
+    // `witness get` needs neither the network nor a key.
+    let get = format!("witness get {POLICY} --out highest --output json");
+    let highest = quipu(net.dir(), &words(&get)).expect(0).json();
+    let third = net.ok(&format!("receipt verify third {TRUST}"));
+    assert!(number(&highest["height"]) >= number(&third["witnessed"]["height"]));
+    put(net);
+    let verify = |source: &str| format!("verify {source} {TRUST} --cosignatures highest");
+    let check = |source: &str| {
+        let report = net.ok(&verify(source));
+        assert_eq!(report["witnessed"]["hash"], highest["hash"]);
+        let later = number(&report["height"]) - number(&highest["height"]);
+        assert!(later > 0 && number(&report["not_witnessed"]) == later, "{report}");
+        report
+    };
+    let node = quipu_genesis::NodeFile::read(&net.path("node1/node.pub.toml")).unwrap();
+    check(&format!("{}@{}", node.key, node.address));
+    let down = net.ok("network down");
+    assert!(
+        down["witnesses"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|it| it["pid"].is_null())
+    );
+    net.ok("export node1 --out export");
+    net.ok("archive create node1 --to archive");
+    let [report, ..] = ["node1", "export", "archive", "node1 --level headers"].map(check);
+    let expect = |hash: &Value| format!("export --expect {}:{}", text(&report["height"]), text(hash));
+    check(&expect(&report["tip"]));
+    fails(net, &verify(&expect(&highest["hash"])), 3, "verification_failed");
+    assert!(net.run(&verify(".old")).expect(3).json()["witnessed"].is_null());
+    fails(
+        net,
+        &format!("verify export {TRUST} --cosignatures flipped"),
+        3,
+        "not_witnessed",
+    );
+}
+
+fn a_rewritten_history_is_not_cosigned(net: &Network) {
+    fs::remove_dir_all(net.path("node1")).unwrap();
+    fs::rename(net.path(".old"), net.path("node1")).unwrap();
+    // A witness that cannot start does not keep the others down.
+    fs::remove_file(net.path("witness1/data/head")).unwrap();
+    let status = net.ok("network up --detach");
+    assert!(status["witnesses"][0]["pid"].is_null() && status["feeder"]["pid"].is_u64());
+    let policy = fs::read_to_string(net.path("witnesses.toml")).unwrap();
+    fs::write(net.path("witnesses.toml"), policy.replacen("address", "# address", 1)).unwrap();
+    let get = format!("receipt get {} {POLICY} --out forged --timeout 60s", put(net));
+    fails(net, &get, 3, "witness_conflict");
+    net.ok("receipt verify forged --genesis genesis.toml");
+    fails(
+        net,
+        &format!("receipt verify forged {TRUST} --cosignatures first.cosignatures"),
+        3,
+        "not_witnessed",
+    );
+    // The fork is reported while the new chain is shorter than the witnesses', and once it is longer.
+    let feed = format!("witness feed {POLICY} --once");
+    fails(net, &feed, 3, "fork");
+    let held = number(&net.ok(&format!("witness get {POLICY} --out highest"))["height"]);
+    while number(&net.ok("tx put key other")["height"]) <= held + 1 {}
+    fails(net, &feed, 3, "fork");
+    wait_for_gauge(net, "fork", "witness2", |fork| fork == 1);
+    net.down();
+    // A resumed verification checks the cosigned block too.
+    net.ok("verify node1 --genesis genesis.toml --scratch scratch");
+    let report = net
+        .run(&format!(
+            "verify node1 {TRUST} --cosignatures highest --scratch scratch"
+        ))
+        .expect(3)
+        .json();
+    assert_eq!(report["findings"][0]["kind"], "unexpected_block");
+}
