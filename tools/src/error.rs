@@ -128,6 +128,13 @@ impl CliError {
         self.code == "no_agent" || self.code.starts_with("agent_")
     }
 
+    /// Appends to the hint.
+    #[must_use]
+    pub(crate) fn add_hint(self, advice: impl Display) -> Self {
+        let hint = format!("{}; {advice}", self.hint);
+        self.hint(hint.trim_start_matches("; "))
+    }
+
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Display) -> Self {
         self.hint = hint.to_string();

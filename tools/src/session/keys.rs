@@ -65,9 +65,12 @@ pub(crate) fn refuse_agent(argument: &Path, user: &str) -> Result<(), CliError> 
     }
 }
 
-/// The KEY of `agent:KEY`, without asking the agent. `None` for any other argument.
+/// The KEY of `agent:KEY`, without asking the agent. `None` for any other argument, and for an existing file.
 pub(crate) fn agent_public_key(argument: &Path) -> Option<Result<PublicKey, CliError>> {
-    let text = argument.to_str()?.strip_prefix(AGENT_PREFIX)?;
+    let text = argument
+        .to_str()?
+        .strip_prefix(AGENT_PREFIX)
+        .filter(|_| !argument.is_file())?;
     let hint = "after agent: write 64 hex digits, as `quipu key agent` lists them, or the path of a public key file";
     // A shell does not expand the tilde in `agent:~/key.pub`.
     let expanded = text.strip_prefix("~/").zip(std::env::var("HOME").ok());

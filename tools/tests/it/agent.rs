@@ -127,6 +127,7 @@ fn agent_keys_write_across_shards_and_sign_intents() {
 
     let puts = Value::from_iter((0..30).map(|n| json!({"op": "put", "key": format!("all{n}"), "value": "v"})));
     fs::write(net.network.path("all.json"), puts.to_string()).unwrap();
+    faults::an_intent_is_in_doubt_only_after_a_step_was_sent(&net, "tx apply all.json");
     let applied = net.ok("tx apply all.json --key agent:bob.pub --connect-key agent:ann.pub");
     assert!(applied["intent"].is_string(), "{applied}");
     assert_eq!(net.ok("scan all")["entries"].as_array().unwrap().len(), 30);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -20,7 +20,7 @@ use serde_bytes::ByteBuf;
 
 use super::ledger::Dated;
 use super::{Backoff, Ledger, Ledgers, LinkedError};
-use crate::client::wall_time;
+use crate::client::{WriteError, wall_time};
 use crate::protocol::ChainGovernance;
 
 /// The longest timeout of one request.
@@ -56,8 +56,8 @@ struct Requester<'r> {
     views: BTreeMap<NetworkId, View>,
     /// The ledgers that are not contacted, each with the reason.
     skipped: BTreeMap<NetworkId, LinkedError>,
-    /// Whether the run has sent a step to any ledger.
-    has_sent: Arc<AtomicBool>,
+    /// How many steps may have reached a ledger.
+    steps_sent: Arc<AtomicUsize>,
 }
 
 /// What a ledger has recorded about the intent.
@@ -88,7 +88,7 @@ impl Ledgers {
                 id: signed.intent.id(),
                 views: BTreeMap::new(),
                 skipped: BTreeMap::new(),
-                has_sent: Arc::default(),
+                steps_sent: Arc::default(),
             },
             progress: IntentProgress::default(),
             decided_at: Height::ZERO,
@@ -141,7 +141,7 @@ impl IntentRun<'_> {
         if self.has_reached(phase) {
             return Ok(());
         }
-        let has_begun = self.requester.has_sent.load(Ordering::Relaxed)
+        let has_begun = self.requester.steps_sent.load(Ordering::Relaxed) > 0
             || self.progress.decision.is_some()
             || self.progress.statuses.values().any(Option::is_some);
         Err(match self.failure.take() {
@@ -408,8 +408,13 @@ impl Requester<'_> {
     async fn send(&self, network: NetworkId, step: Step) -> Result<Height, LinkedError> {
         let view = self.view(network)?;
         let operations = step.operations(network, &|namespace| view.governance.policy(namespace));
-        self.has_sent.store(true, Ordering::Relaxed);
-        Ok(view.ledger.submit(&operations).await?.version.height)
+        // Counted first, because the run's timeout can cancel this call.
+        self.steps_sent.fetch_add(1, Ordering::Relaxed);
+        let result = view.ledger.submit(&operations).await;
+        if let Err(LinkedError::Write(_, WriteError::Signer(_))) = result {
+            self.steps_sent.fetch_sub(1, Ordering::Relaxed);
+        }
+        Ok(result?.version.height)
     }
 
     fn view(&self, network: NetworkId) -> Result<&View, LinkedError> {

@@ -233,6 +233,7 @@ impl NetworkOverview {
                     });
                     (Some(*status), levels, links)
                 }
+                Ok((Err(error), ..)) if error.signer_error().is_some() => return Err(error.into()),
                 _ => (None, None, None),
             };
         }

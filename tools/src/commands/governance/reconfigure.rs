@@ -436,6 +436,9 @@ async fn submit_change(
     match outcome {
         Ok(height) => Ok(Some(height)),
         Err(failure) if failure.code == "stranger" && accepted.get() && removes_own_key => Ok(None),
+        Err(failure) if failure.is_from_agent() && accepted.get() => {
+            Err(failure.add_hint("the change was already sent, and may still take effect"))
+        }
         Err(failure) if failure.code == "invalid_change" && lacks_approvals => Err(failure.hint(APPROVALS_HINT)),
         Err(failure) => Err(failure),
     }

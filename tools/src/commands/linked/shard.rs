@@ -269,10 +269,13 @@ async fn move_buckets(shards: &Shards, global: &GlobalArgs, output: Output) -> R
         .map_err(|error| {
             let is_permanent = error.is_permanent();
             let error = CliError::from(error);
-            if is_permanent {
+            let resume = "no key is lost, but frozen buckets wait; resume with `quipu shard move`";
+            if error.is_from_agent() {
+                error.add_hint(resume)
+            } else if is_permanent {
                 error
             } else {
-                error.hint("no key is lost, but frozen buckets wait; resume with `quipu shard move`")
+                error.hint(resume)
             }
         })?;
     drop(bar);

@@ -40,9 +40,9 @@ impl Top {
         if self.once || output.is_json() || !stdout().is_terminal() {
             let view = session.run(async {
                 let mut sampler = NodeSampler::new(&session).await?;
-                sampler.sample().await;
+                sampler.sample().await?;
                 tokio::time::sleep(REFRESH_INTERVAL).await;
-                Ok(sampler.sample().await)
+                sampler.sample().await
             })?;
             return output.data(&view.json(), screen::text(&view));
         }
@@ -70,7 +70,7 @@ async fn poll_nodes(session: &Session, sender: &mpsc::Sender<Result<TopView, Cli
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticker.tick().await;
-        let view = sampler.sample().await;
+        let view = sampler.sample().await?;
         if sender.send(Ok(view)).await.is_err() {
             return Ok(());
         }

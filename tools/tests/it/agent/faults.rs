@@ -4,6 +4,8 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, thread};
 
 use serde_json::Value;
@@ -14,6 +16,7 @@ use crate::run::said;
 const PUT: &str = "tx put never v";
 /// Here the agent's first signature is that of the transaction, not of a handshake.
 const CONNECTED_PUT: &str = "tx put never v --connect-key reader.key";
+const FAILURE: u8 = 5;
 const SIGN_RESPONSE: u8 = 14;
 
 #[test]
@@ -28,6 +31,9 @@ fn a_failing_agent_is_named_and_nothing_is_sent() {
 
     the_real_agent_cannot_sign(&net);
     a_mock_agent_answers_badly(&net);
+    the_agent_fails_half_way(&net);
+    net.ok("key generate agent:file.key");
+    net.ok("key show agent:file.key");
     net.ok(CONNECTED_PUT);
     assert_eq!(net.ok("history never")["entries"].as_array().unwrap().len(), 1);
 }
@@ -94,6 +100,42 @@ fn a_mock_agent_answers_badly(net: &AgentNetwork) {
     });
 }
 
+fn the_agent_fails_half_way(net: &AgentNetwork) {
+    // These connect once for the membership, and again for the status. The node must not be shown as down.
+    for line in ["--network genesis.toml network status", "top --once"] {
+        check(&mut refused_after(net, 1, line), "agent_refused", "cannot connect");
+    }
+    fs::write(net.network.path("half.csv"), "id,n\nhalf1,1\nhalf2,2\n").unwrap();
+    let import = "tx import half.csv --key id --save half.signed --connect-key reader.key";
+    check(&mut refused_after(net, 1, import), "agent_refused", "--resume");
+    net.ok(&format!("{import} --resume"));
+    for key in ["half1", "half2"] {
+        assert_eq!(
+            net.ok(&format!("history {key}"))["entries"].as_array().unwrap().len(),
+            1
+        );
+    }
+}
+
+/// `apply` writes across shards. Its first signature is that of the intent, and its second that of the first step.
+pub(super) fn an_intent_is_in_doubt_only_after_a_step_was_sent(net: &AgentNetwork, apply: &str) {
+    let line = format!("{apply} --connect-key shard1/administrator.key");
+    check(&mut refused_after(net, 1, &line), "agent_refused", "refused");
+    said(&mut refused_after(net, 2, &line)).expect(5);
+    net.run("relay --once").expect(0);
+}
+
+/// The command `line`, with an agent that gives only `count` signatures.
+fn refused_after(net: &AgentNetwork, count: usize, line: &str) -> Command {
+    let asked = Arc::new(AtomicUsize::new(0));
+    let socket = mock(net, "limited", move |frame| {
+        if asked.fetch_add(1, Ordering::Relaxed) >= count {
+            *frame = vec![0, 0, 0, 1, FAILURE];
+        }
+    });
+    through(net, &socket, line)
+}
+
 /// Asserts that the command fails with `code` and a hint, and that the error contains `text`.
 #[track_caller]
 fn check(command: &mut Command, code: &str, text: &str) {
@@ -112,12 +154,13 @@ fn through(net: &AgentNetwork, socket: &Path, line: &str) -> Command {
 }
 
 /// Starts a proxy of the test's agent that applies `change` to each frame with a signature. Returns its socket.
-fn mock(net: &AgentNetwork, name: &str, change: fn(&mut Vec<u8>)) -> PathBuf {
+fn mock(net: &AgentNetwork, name: &str, change: impl Fn(&mut Vec<u8>) + Clone + Send + 'static) -> PathBuf {
     let (socket, real) = (net.network.path(name), net.agent.socket());
+    let _earlier = fs::remove_file(&socket);
     let listener = UnixListener::bind(&socket).unwrap();
     thread::spawn(move || {
         for mut client in listener.incoming().flatten() {
-            let mut agent = UnixStream::connect(&real).unwrap();
+            let (mut agent, change) = (UnixStream::connect(&real).unwrap(), change.clone());
             thread::spawn(move || -> io::Result<()> {
                 loop {
                     agent.write_all(&read_frame(&mut client)?)?;

@@ -338,7 +338,7 @@ impl Import {
 
     /// Adds a hint on how to resume an interrupted import.
     fn add_resume_hint(&self, failure: CliError) -> CliError {
-        if failure.exit != ExitKind::Unavailable {
+        if failure.exit != ExitKind::Unavailable && !failure.is_from_agent() {
             return failure;
         }
         match &self.save {
@@ -348,24 +348,21 @@ impl Import {
                          is executed twice, and continues with the rest",
                     save.display()
                 );
-                failure.hint(hint)
+                if failure.is_from_agent() {
+                    failure.add_hint(hint)
+                } else {
+                    failure.hint(hint)
+                }
             }
-            None => {
-                let original_hint = failure.hint.clone();
-                failure.hint(format!(
-                    "{original_hint}; with --save FILE, an interrupted import can be continued with --resume"
-                ))
-            }
+            None => failure.add_hint("with --save FILE, an interrupted import can be continued with --resume"),
         }
     }
 }
 
 /// Adds a hint on how to complete an interrupted import into a sharded namespace.
 fn add_repeat_hint(failure: CliError) -> CliError {
-    if failure.exit != ExitKind::Unavailable {
+    if failure.exit != ExitKind::Unavailable && !failure.is_from_agent() {
         return failure;
     }
-    let advice = [&failure.hint, "repeating the import writes all records again"];
-    let hint = Vec::from_iter(advice.into_iter().filter(|part| !part.is_empty())).join("; ");
-    failure.hint(hint)
+    failure.add_hint("repeating the import writes all records again")
 }

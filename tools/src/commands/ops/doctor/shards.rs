@@ -53,7 +53,7 @@ pub(super) fn check_node(
 ) -> Result<Vec<Diagnosis>, CliError> {
     let session = Session::connect(genesis.clone(), Arc::new(node_key), contacts.to_vec(), None)?;
     session.run(async {
-        // A member's key may need a so it is loaded only for a shard.
+        // A member's key may need a passphrase, so it is loaded only for a shard.
         if !ShardSet::is_shard(&session, TIMEOUT).await {
             return Ok(Vec::new());
         }

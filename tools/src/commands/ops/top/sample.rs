@@ -85,8 +85,8 @@ impl NodeSampler {
         })
     }
 
-    /// Polls all nodes concurrently.
-    pub(super) async fn sample(&mut self) -> TopView {
+    /// Polls all nodes concurrently. Fails only if the ssh-agent does, which must not show the nodes as down.
+    pub(super) async fn sample(&mut self) -> Result<TopView, CliError> {
         let requests = self.membership.nodes.iter().map(|node| {
             let (client, slot) = (self.client.clone(), node.slot);
             tokio::spawn(async move {
@@ -111,8 +111,10 @@ impl NodeSampler {
             };
             if let Ok((status, metrics, links)) = responses.await {
                 tables.extend(links.map(|links| (node.slot, links)));
-                if let Ok(ResponseBody::Status(status)) = status {
-                    view.status = Some(*status);
+                match status {
+                    Ok(ResponseBody::Status(status)) => view.status = Some(*status),
+                    Err(error) if error.signer_error().is_some() => return Err(error.into()),
+                    _ => {}
                 }
                 if let Ok(ResponseBody::Measures(now)) = metrics {
                     let then = self.previous.insert(node.slot, (Instant::now(), (*now).clone()));
@@ -141,13 +143,13 @@ impl NodeSampler {
             table: tables.get(&node.slot),
         });
         let connectivity = Connectivity::new(&Vec::from_iter(reports));
-        TopView {
+        Ok(TopView {
             network: self.network.clone(),
             connectivity,
             nodes,
             rates: self.rates.clone(),
             stages,
-        }
+        })
     }
 }
 
