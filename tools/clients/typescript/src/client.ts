@@ -225,6 +225,7 @@ export class Client {
       throw new TypeError("a token must be one line of Latin-1 text");
     }
     this.#timeoutMs = timeoutMs;
+    if ("sign" in Object(key)) throw new TypeError("pass a signer as { signer }, not as { key }");
     this.#key = key;
     if (signer !== undefined) {
       if (key !== undefined) throw new TypeError("a client takes a key or a signer, not both");

@@ -57,3 +57,7 @@ test("bad arguments are refused", () => {
   assert.throws(() => client(undefined), /a signer must be/);
   assert.throws(() => new Client(NODE, { key, signer: {} }), /not both/);
 });
+
+test("a signer that is passed as a key is named", () => {
+  assert.throws(() => new Client(NODE, { key: { sign() {} } }), /as \{ signer \}/);
+});
