@@ -225,6 +225,7 @@ impl Damage {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use quipu_client::transport::frame::framed;
     use quipu_crypto::key::SecretKey;
 
     use super::*;
@@ -273,7 +274,11 @@ mod tests {
     #[test]
     fn the_largest_responses_fit_into_a_frame() {
         for response in largest_responses() {
-            assert_eq!(codec::decode(&codec::encode(&response), CHUNK_BYTES), Ok(response));
+            // A full inventory page is above the 16 KiB from which a frame is buffered apart from its length.
+            let frame = framed(&response);
+            let (length, body) = frame.split_first_chunk().unwrap();
+            assert_eq!(u32::try_from(body.len()), Ok(u32::from_be_bytes(*length)));
+            assert_eq!(codec::decode(body, CHUNK_BYTES), Ok(response));
         }
     }
 
