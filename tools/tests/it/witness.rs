@@ -118,6 +118,10 @@ fn a_receipt_needs_the_cosignatures_of_its_own_block(net: &Network) {
             code,
         );
     }
+    for files in ["missing --witnesses witnesses.toml", "first --witnesses missing"] {
+        let line = format!("receipt verify {files} --genesis genesis.toml");
+        assert!(fails(net, &line, 1, "no_such_file").starts_with("missing"));
+    }
     fails(net, "witness feed --witnesses other.toml", 3, "witness_policy");
     fails(net, &format!("witness feed {POLICY} --node node9"), 2, "usage");
 }
@@ -129,6 +133,9 @@ fn writes_go_on_without_a_feeder_and_without_witnesses(net: &Network) {
     fails(net, &get(&put(net), "first"), 5, "not_witnessed");
     net.ok(&format!("receipt verify first {TRUST}"));
     let unlisted = format!("witness feed {POLICY} --once --key administrator.key --node node1");
+    fails(net, &unlisted, 6, "not_allowed");
+    // It is refused also when a listed feeder has left it nothing to send.
+    net.run(&format!("witness feed {POLICY} --once")).expect(0);
     fails(net, &unlisted, 6, "not_allowed");
 
     for number in 1..=4 {

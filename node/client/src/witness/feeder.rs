@@ -130,10 +130,17 @@ impl Feeder {
             }
         }
         // The witness may be ahead of the node, on the same chain or on another.
-        match status.certified.min(status.executed.height) {
-            Height::ZERO => Ok(()),
-            height => self.compare(head, height, self.hash_at(height).await?).await,
+        let height = status.certified.min(status.executed.height);
+        if height == Height::ZERO {
+            return Ok(());
         }
+        let mut held = self.headers(height).await?;
+        self.compare(head, height, first_hash(&held)?).await?;
+        // The witness ignores a header that it holds, but refuses an unlisted key. Without this request, that mistake
+        // would stay hidden for as long as another feeder is faster.
+        held.links.truncate(1);
+        self.witness.extend(held).await?;
+        Ok(())
     }
 
     /// Checks that the witness, whose `head` is at `height` or above, has the node's block at that height.
@@ -160,18 +167,10 @@ impl Feeder {
             }
             tokio::time::sleep(EXECUTION_POLL_INTERVAL).await;
         }
-        if self.hash_at(height).await? == hash {
+        if first_hash(&self.headers(height).await?)? == hash {
             return Ok(());
         }
         Err(node_error(format!("it has replaced block {height}")))
-    }
-
-    /// Reads a header instead of the block, which is large and may be pruned.
-    async fn hash_at(&self, height: Height) -> Result<Hash, FeedError> {
-        Ok(Hash::of(
-            Context::Header,
-            &[first_header(&self.headers(height).await?)?],
-        ))
     }
 
     async fn headers(&self, first: Height) -> Result<HeaderBatch, FeedError> {
@@ -200,4 +199,8 @@ impl Feeder {
 fn first_header(batch: &HeaderBatch) -> Result<&[u8], FeedError> {
     let first = batch.links.first();
     Ok(&first.ok_or_else(|| node_error("it has sent an empty batch"))?.header)
+}
+
+fn first_hash(batch: &HeaderBatch) -> Result<Hash, FeedError> {
+    Ok(Hash::of(Context::Header, &[first_header(batch)?]))
 }

@@ -76,6 +76,7 @@ impl Get {
 /// Reads a witness policy. An invalid one counts as a failed verification.
 pub(crate) fn read_policy(path: &Path) -> Result<WitnessPolicy, CliError> {
     witness_policy::read(path).map_err(|error| match error {
+        ReadError::File(error @ FileError::Missing { .. }) => CliError::general("no_such_file", error),
         ReadError::File(error) if !matches!(error, FileError::TooLong { .. } | FileError::NotText { .. }) => {
             error.into()
         }
