@@ -13,7 +13,7 @@ RUN cargo build --release --locked --package quipu-node --package quipu-tools \
 
 FROM debian:bookworm-slim
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates libstdc++6 \
+    && apt-get install -y --no-install-recommends ca-certificates curl libstdc++6 \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --home-dir /var/lib/quipu quipu \
     && install -d -o quipu -g quipu -m 0750 /var/lib/quipu
@@ -23,6 +23,11 @@ USER quipu
 VOLUME /var/lib/quipu
 # 7400: QUIC for nodes and clients. 7500: health checks and metrics.
 EXPOSE 7400/udp 7500/tcp
+# Checks liveness, because readiness needs a quorum and some orchestrators route only to healthy containers. Set
+# HEALTH_URL for a node with another operations address, or for another program.
+ENV HEALTH_URL=http://127.0.0.1:7500/livez
+HEALTHCHECK --interval=10s --timeout=6s --start-period=1m --retries=6 \
+    CMD curl --fail --silent --show-error --max-time 5 --noproxy '*' "$HEALTH_URL" || exit 1
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["quipu-node"]
 CMD ["run", "--dir", "/var/lib/quipu"]

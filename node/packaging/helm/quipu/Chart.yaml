@@ -1,0 +1,7 @@
+apiVersion: v2
+name: quipu
+description: One organisation's nodes of a Quipu ledger, with an optional gateway, SQL mirror and witness
+type: application
+version: 0.1.0
+appVersion: "0.1.0"
+kubeVersion: ">=1.30.0-0"

@@ -1,0 +1,109 @@
+{{- /* Dotted keys open no table, so node.config can begin with top-level settings. */}}
+{{- define "quipu.nodeConfig" -}}
+listen = "{{ .Values.listenAddress }}:7400"
+contacts = {{ toJson .Values.contacts }}
+operations.listen = "{{ .Values.listenAddress }}:7500"
+{{- $http := .Values.node.http }}
+{{- if $http.enabled }}
+{{- $service := printf "%s-api" .Release.Name }}
+{{- $host := printf "%s.%s" $service .Release.Namespace }}
+http.listen = "{{ .Values.listenAddress }}:7443"
+http.hosts = {{ list $service $host (print $host ".svc") (print $host ".svc." .Values.clusterDomain) | concat $http.hosts | toJson }}
+http.tls = { certificate = "/etc/quipu/tls/tls.crt", key = "/etc/quipu/tls/tls.key" }
+http.tokens = [
+  {{- range $http.tokens }}
+  { name = {{ toJson .name }}, sha256 = "{{ .sha256 }}" },
+  {{- end }}
+]
+{{- end }}
+{{ .Values.node.config }}
+{{- end }}
+
+{{- $node := .Values.node }}
+{{- $replicas := int $node.replicas }}
+{{- if $replicas }}
+{{- $this := dict "root" . "component" "node" "job" "quipu" "config" (include "quipu.nodeConfig" .) }}
+{{- $name := include "quipu.name" $this }}
+{{- if and $node.addresses (lt (len $node.addresses) $replicas) }}
+{{- fail (printf "node.addresses needs one address for each of the %d replicas" $replicas) }}
+{{- end }}
+{{- $addresses := list }}
+{{- range until $replicas }}
+{{- $pod := printf "%s-%d" $name . }}
+{{- $addresses = printf "%s.%s.svc.%s:%d" $pod $.Release.Namespace $.Values.clusterDomain (int $node.service.port) | append $addresses }}
+---
+{{ include "quipu.service" (merge (dict "name" $pod "pod" $pod "port" "quic" "service" $node.service) $this) }}
+{{- end }}
+{{- if $node.http.enabled }}
+---
+{{ include "quipu.service" (merge (dict "name" (print .Release.Name "-api") "port" "https" "service" $node.http.service) $this) }}
+{{- end }}
+---
+{{ include "quipu.headlessService" $this }}
+{{- if $node.disruptionBudget.enabled }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+{{ include "quipu.metadata" $this }}
+spec:
+  maxUnavailable: {{ $node.disruptionBudget.maxUnavailable }}
+  selector:
+    matchLabels:
+      {{- include "quipu.selector" $this | nindent 6 }}
+{{- end }}
+---
+apiVersion: v1
+kind: ConfigMap
+{{ include "quipu.metadata" $this }}
+data:
+  node.toml: |
+    {{- $this.config | nindent 4 }}
+  # These are not in the pod template, so that adding a node does not restart the others.
+  addresses: |
+    {{- $node.addresses | default $addresses | join "\n" | nindent 4 }}
+  prepare-node.sh: |
+    {{- .Files.Get "files/prepare-node.sh" | nindent 4 }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+{{ include "quipu.metadata" $this }}
+spec:
+  replicas: {{ $replicas }}
+  # A ready node has reached the leader. This gives its other peers time to reconnect before the next node stops.
+  minReadySeconds: 10
+  {{- include "quipu.statefulSet" $this | nindent 2 }}
+  template:
+    {{- include "quipu.pod" $this | nindent 4 }}
+        - {name: config, configMap: {name: {{ $name }}}}
+        - {name: keys, {{ include "quipu.secret" ($node.keySecret | default (print $name "-keys")) }}}
+        - {name: own-key, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+        {{- if $node.http.enabled }}
+        - {name: tls, {{ include "quipu.secret" $node.http.tlsSecret }}}
+        {{- end }}
+      initContainers:
+        - name: prepare
+          command: [sh, /etc/quipu/config/prepare-node.sh]
+          {{- include "quipu.container" $this | nindent 10 }}
+            - {name: config, mountPath: /etc/quipu/config, readOnly: true}
+            - {name: keys, mountPath: /etc/quipu/keys, readOnly: true}
+            - {name: own-key, mountPath: /run/quipu}
+      containers:
+        - name: node
+          command: [quipu-node, run, --dir=/var/lib/quipu/node]
+          {{- with $node.extraArgs }}
+          args: {{ toJson . }}
+          {{- end }}
+          ports:
+            - {name: quic, containerPort: 7400, protocol: UDP}
+            - {name: operations, containerPort: 7500}
+            {{- if $node.http.enabled }}
+            - {name: https, containerPort: 7443}
+            {{- end }}
+          {{- include "quipu.probes" (dict "port" "operations" "scheme" "HTTP" "live" "/livez" "ready" "/readyz") | nindent 10 }}
+          {{- include "quipu.container" $this | nindent 10 }}
+            - {name: config, mountPath: /etc/quipu/config, readOnly: true}
+            - {name: own-key, mountPath: /run/quipu, readOnly: true}
+            {{- if $node.http.enabled }}
+            - {name: tls, mountPath: /etc/quipu/tls, readOnly: true}
+            {{- end }}
+{{- end }}
