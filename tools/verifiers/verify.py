@@ -2369,7 +2369,7 @@ ShardProof = structure(
 def check_shard_proof(data: bytes, zero: Block, trust: Any = None) -> tuple[int, Any]:
     """Section 24. Returns the bucket, and what `check_state_proof` returns for the stored keys."""
     _, *parts = decode(ShardProof, data, 6 * 2**20)
-    (ownership, records, *_), keys = (check_state_proof(encode(StateProof, part), zero, trust) for part in parts)
+    (ownership, records, *_), keys = (check_journal(part, *check_certified(part, zero, trust)) for part in parts)
     expect(ownership.height == keys[0].height, "its two parts are of different heights")
     kind, asked = keys[0].question
     if kind == "key":

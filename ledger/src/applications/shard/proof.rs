@@ -12,7 +12,7 @@ use crate::chain::state::StateKey;
 use crate::chain::system::system_key;
 use crate::encoding::codec::{self, DecodeError};
 use crate::encoding::limits::MAX_PROOF_BYTES;
-use crate::proofs::proof::{StateProof, StateProofError, StateQuery, VerifiedState};
+use crate::proofs::proof::{PROOF_VERSION, StateProof, StateProofError, StateQuery, VerifiedState};
 use crate::proofs::receipt::VerifyPolicy;
 
 /// The first byte of a [`ShardProof`]. No other kind of proof begins with it.
@@ -53,12 +53,16 @@ impl ShardProof {
     /// # Errors
     /// If the encoding is invalid or its version is unsupported.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        codec::decode_version(
+        let proof: Self = codec::decode_version(
             bytes,
             2 * MAX_PROOF_BYTES,
             SHARD_PROOF_VERSION,
             "not the proof of a sharded key",
-        )
+        )?;
+        if [proof.ownership.version, proof.keys.version] != [PROOF_VERSION; 2] {
+            return Err(DecodeError::Version("unsupported state proof version"));
+        }
+        Ok(proof)
     }
 
     /// Verifies the proof against the genesis block of its ledger. The keys in the result have no bucket prefix.
