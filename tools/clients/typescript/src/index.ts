@@ -41,6 +41,14 @@ export type * from "./responses.js";
 export { type Ring, bucketOf, ringOwners, storedKey } from "./ring.js";
 export { type Link, NoRoute, type Shard } from "./routes.js";
 export { BadResponse } from "./shapes.js";
-export { type ShardChange, type ShardEntry, type ShardOptions, Shards, type Written } from "./shards.js";
+export { verifyShardProof, verifyShardScanProof } from "./shard-proofs.js";
+export {
+  type ShardChange,
+  type ShardEntry,
+  type ShardOptions,
+  type ShardProof,
+  Shards,
+  type Written,
+} from "./shards.js";
 export { type Signer, SigningFailed } from "./signer.js";
 export { type SubmitOptions, submitInstructions } from "./submit.js";

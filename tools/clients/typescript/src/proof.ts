@@ -22,7 +22,8 @@ import { checkedBytes, checkedNamespace, toBytes, toData } from "./operations.js
 import { type Trusted, certification, checkCertified, path } from "./receipt.js";
 import type { Data, Entry } from "./responses.js";
 
-const LONGEST_PROOF = 3 * 2 ** 20;
+export const LONGEST_PROOF = 3 * 2 ** 20;
+export const SHARD_PROOF_VERSION = 131;
 const LONGEST_ENTRY = 2304;
 /** Entries in one leaf of the tree of activity bits. */
 const BITS_PER_LEAF = 256n;
@@ -98,9 +99,7 @@ export function verifyProof(
   key: Data,
   options: ProofOptions = {},
 ): ProvenValue {
-  const question: Question = ["key", stateKey(checkedNamespace(options.namespace ?? "default"), toBytes(key))];
-  const { state, entries } = verifyState(data, zero, question, options);
-  return { ...state, value: entries[0]?.value ?? null, version: entries[0]?.version ?? null };
+  return checkValue(readProof(data), zero, key, options);
 }
 
 /** Like `verifyProof`, for a file from `quipu scan --proof --out`. It also proves that no key is left out. */
@@ -110,12 +109,34 @@ export function verifyScanProof(
   prefix: Data,
   options: ProofOptions & { after?: Data } = {},
 ): ProvenScan {
+  return checkScan(readProof(data), zero, prefix, options);
+}
+
+function readProof(data: Uint8Array): StateProof {
+  expect(checkedBytes(data, "a proof")[0] !== SHARD_PROOF_VERSION, "it is a shard proof; use verifyShardProof");
+  return decode(StateProof, data, LONGEST_PROOF);
+}
+
+/** `verifyProof` for a decoded proof. */
+export function checkValue(proof: StateProof, zero: MembershipBlock, key: Data, options: ProofOptions): ProvenValue {
+  const question: Question = ["key", stateKey(checkedNamespace(options.namespace ?? "default"), toBytes(key))];
+  const { state, entries } = verifyState(proof, zero, question, options);
+  return { ...state, value: entries[0]?.value ?? null, version: entries[0]?.version ?? null };
+}
+
+/** `verifyScanProof` for a decoded proof. */
+export function checkScan(
+  proof: StateProof,
+  zero: MembershipBlock,
+  prefix: Data,
+  options: ProofOptions & { after?: Data },
+): ProvenScan {
   const range = {
     namespace: checkedNamespace(options.namespace ?? "default"),
     prefix: toBytes(prefix, "a prefix"),
     after: options.after === undefined ? null : toBytes(options.after, "after"),
   };
-  const { state, entries, more } = verifyState(data, zero, ["prefix", range], options);
+  const { state, entries, more } = verifyState(proof, zero, ["prefix", range], options);
   return { ...state, entries, more };
 }
 
@@ -124,8 +145,7 @@ export function expectWholeProof(data: Uint8Array): void {
   decode(StateProof, data, LONGEST_PROOF);
 }
 
-function verifyState(data: Uint8Array, zero: MembershipBlock, question: Question, options: ProofOptions) {
-  const proof = decode(StateProof, checkedBytes(data, "a proof"), LONGEST_PROOF);
+function verifyState(proof: StateProof, zero: MembershipBlock, question: Question, options: ProofOptions) {
   const isAsked = same(Question.write(proof.question), Question.write(question));
   expect(isAsked, "it is a proof for another key, prefix or namespace");
   const { naming, ...signed } = checkCertified(proof, zero, options.trust);

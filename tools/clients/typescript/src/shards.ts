@@ -9,6 +9,7 @@ import type { Change, Data, Entry, Result } from "./responses.js";
 import { ALL_BUCKETS, type Ring, bucketOf, decodeBuckets, encodeBuckets, storedKey, tagOf } from "./ring.js";
 import { type RouteOptions, Routes, type Shard, type Table } from "./routes.js";
 import { MOST_DECLARATIONS, contentOf } from "./rules.js";
+import { fetchShardProof } from "./shard-proofs.js";
 import type { SubmitOptions } from "./submit.js";
 
 const LONGEST_VALUE = 128 * 1024;
@@ -40,6 +41,12 @@ export interface Written {
   result: Result;
   /** The id of the intent, if the keys were on several shards. */
   intent: string | null;
+}
+
+/** An unverified proof. Pass `data` to `verifyShardProof`, with block 0 of `shard`. */
+export interface ShardProof {
+  shard: Shard;
+  data: Uint8Array;
 }
 
 interface Page<E> {
@@ -80,6 +87,21 @@ export class Shards {
   async get(key: Data): Promise<ShardEntry | null> {
     const { shard, entry } = await this.#read(key);
     return entry && { ...entry, key: toData(toBytes(key)), shard };
+  }
+
+  /**
+   * Fetches the proof of a key's value or absence, and that its shard served the key's bucket. `at` is a height of the
+   * shard that serves it now. `maxAgeMs` is as in `Client.proof`.
+   */
+  async proof(key: Data, options: { at?: string; maxAgeMs?: number } = {}): Promise<ShardProof> {
+    // Checked here, because a `TypeError` in an attempt would count as a broken connection.
+    const bucket = bucketOf(key);
+    if (!Number.isFinite(options.maxAgeMs ?? 0)) throw new TypeError("maxAgeMs must be a number");
+    return this.#routes.retry(async ({ owners }) => {
+      const network = owners[bucket]!;
+      const data = await fetchShardProof(await this.#routes.client(network), key, this.namespace, options);
+      return { shard: await this.#routes.shard(network), data };
+    });
   }
 
   async put(key: Data, value: Data, options: SubmitOptions = {}): Promise<Written> {

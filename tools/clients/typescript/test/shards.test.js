@@ -1,7 +1,7 @@
 /** Sharded namespaces. The Rust test that runs this starts two shards, and adds and removes one when asked. */
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
+import { execFileSync, spawnSync } from "node:child_process";
 import { existsSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import test from "node:test";
@@ -54,6 +54,61 @@ async function prepare(router, keys, value) {
   await run.prepare();
   return run;
 }
+
+test("proofs are judged as by the CLI", live, async () => {
+  const [router, file] = [new Shards(client()), join(DIR, "typescript.proof")];
+  const cli = (...words) => spawnSync("quipu", ["--network", join(DIR, "net"), ...words]).status;
+  const [key, far] = await spread(router, "ts/proof/");
+  const old = (await router.put(key, "old")).result.height;
+  const now = (await router.put(key, "new")).result.height;
+  const [{ shard, data: good }, other] = [await router.proof(key, { maxAgeMs: 30_000 }), await router.proof(far)];
+  const [zero, earlier] = [await shard.client.genesis(), (await router.proof(key, { at: old })).data];
+  const verify = (data, ...rest) => quipu.verifyShardProof(data, zero, ...rest);
+  assert.equal(verify(good, key, { maxAgeMs: 3_600_000 }).value, "new");
+  assert.equal(verify(earlier, key, { at: old }).value, "old");
+  assert.equal(quipu.verifyShardProof(other.data, await other.shard.client.genesis(), far).value, null);
+  await assert.rejects(router.proof(key, { at: "1" }), quipu.NoRoute);
+  assert.throws(() => verify(earlier, key, { maxAgeMs: 3_600_000 }), /earlier state/);
+  assert.throws(() => verify(good, `{${key}}`), /another key/);
+  assert.throws(() => verify(good, key, { namespace: "land" }), /another key/);
+  await assert.rejects(async () => verify(await shard.client.proof(key), key), /not a shard proof/);
+  assert.throws(() => quipu.verifyProof(good, zero, key), /verifyShardProof/);
+
+  const both = async (stored, record = "shard/default", at = now) => {
+    const ownership = await shard.client.proof(record, { namespace: "quipu.system", at });
+    return Uint8Array.of(131, ...ownership, ...(await shard.client.proof(stored, { at: now })));
+  };
+  const judge = (data) => {
+    writeFileSync(file, data);
+    return cli("proof", "verify", file, "--genesis", join(DIR, "net", shard.name, "genesis.toml"));
+  };
+  assert.deepEqual([good, earlier, await both(storedKey(key))].map(judge), [0, 0, 0]);
+  const places = [1, ...Array.from({ length: 8 }, (_, part) => part * (good.length >> 3))];
+  const bad = [
+    [await both(storedKey(far)), far], // absent, but only from this shard
+    [await both(Buffer.concat([storedKey(key).subarray(0, 2), Buffer.from(far)])), far],
+    [await both(storedKey(key), "shard/default", old), key],
+    [await both(storedKey(key), "ring/default"), key],
+    [other.data, far],
+    [good.subarray(0, -1), key],
+    [Uint8Array.of(...good, 0), key],
+    ...places.map((index) => [good.with(index, good[index] ^ 1), key]),
+  ];
+  for (const [number, [data, asked]] of bad.entries()) {
+    assert.equal(judge(data), 3, `case ${number}`);
+    assert.throws(() => verify(data, asked), quipu.Wrong, `case ${number}`);
+  }
+
+  assert.equal(cli("get", key, "--proof", "--out", file), 0);
+  assert.equal(verify(readFileSync(file), key).value, "new");
+  const tagged = await (await router.apply(putAll(numbered("ts{proof}", 3), "v"))).shard.client.genesis();
+  assert.equal(cli("scan", "ts{proof}", "--after=ts{proof}000", "--limit=1", "--proof", "--out", file), 0);
+  const scan = (...rest) => quipu.verifyShardScanProof(readFileSync(file), tagged, ...rest);
+  const { entries, more } = scan("ts{proof}", { after: "ts{proof}000" });
+  assert.deepEqual([entries.map((entry) => entry.key), more], [["ts{proof}001"], true]);
+  assert.throws(() => scan("ts{proof}"), /another key/);
+  assert.throws(() => scan("ts"), /without a \{tag\}/);
+});
 
 test("buckets and rings agree with the ledger", live, () => {
   const { keys, rings } = JSON.parse(readFileSync(join(DIR, "vectors.json"), "utf8"));
