@@ -26,6 +26,7 @@ import os
 import random
 import re
 import secrets
+import select
 import socket
 import ssl
 import threading
@@ -33,6 +34,7 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
@@ -61,6 +63,8 @@ LIFETIME = 60  # seconds
 _RESEND_RESERVE = 1.5  # seconds that must remain to pause, send a refused transaction again, and get the response
 _LONGEST_GENESIS = 2**24  # bytes
 _LARGEST_WINDOW = 1024  # transactions in flight; each takes a thread and a connection
+_MOST_IDLE = 64  # connections that a client keeps for later requests
+_LONGEST_IDLE = 10  # seconds after which a connection is not used again; a node closes it after 15
 _GIVE_UP_AFTER = 8  # consecutive transactions of `Client.submit_many` that ran out of time
 _LONGEST_PROOF = 3 * 2**20  # bytes
 _MEMBERSHIP_PROOF = b"quipu membership proof, format 1"  # the receipt route answers this id with the newest certificate
@@ -531,25 +535,42 @@ def verify_proof(proof, genesis, key, namespace="default", *, at=None, max_age=N
 
     A true proof may be old. Pass `max_age` to demand that it shows the latest state of at most that many seconds
     ago, by this machine's clock, or `at` to demand the state at one height. `trust` is as in `verify_receipt`."""
-    namespace, key = checked_namespace(namespace), as_bytes(key)
-    question = "key", bytes([min(len(namespace), 255)]) + namespace.encode() + key
-    entries, _, *rest = _verify_state(proof, genesis, question, at, max_age, trust)
-    return ProvenValue(*((entries[0]["value"], entries[0]["version"]) if entries else (None, None)), *rest)
+    return _only_value(_verify_state(proof, genesis, _key_question(key, namespace), at, max_age, trust))
 
 
 def verify_scan_proof(
     proof, genesis, prefix, namespace="default", *, after=None, at=None, max_age=None, trust=None
 ) -> ProvenScan:
     """Like `verify_proof`, for a file from `quipu scan --proof --out`. It also proves that no key is left out."""
+    return _verify_state(proof, genesis, _prefix_question(prefix, namespace, after), at, max_age, trust)
+
+
+def _key_question(key: str | bytes, namespace: str) -> Any:
+    namespace, key = checked_namespace(namespace), as_bytes(key)
+    return "key", bytes([min(len(namespace), 255)]) + namespace.encode() + key
+
+
+def _prefix_question(prefix: str | bytes, namespace: str, after: str | bytes | None) -> Any:
     after = None if after is None else as_bytes(after, "after")
-    question = "prefix", (checked_namespace(namespace), as_bytes(prefix, "a prefix"), after)
-    return _verify_state(proof, genesis, question, at, max_age, trust)
+    return "prefix", (checked_namespace(namespace), as_bytes(prefix, "a prefix"), after)
 
 
-def _verify_state(data: bytes, genesis: Any, question: Any, at: Any, max_age: float | None, trust: Any) -> ProvenScan:
+def _only_value(scan: ProvenScan) -> ProvenValue:
+    entries, _, *rest = scan
+    return ProvenValue(*((entries[0]["value"], entries[0]["version"]) if entries else (None, None)), *rest)
+
+
+def _check_unsharded(data: bytes, zero: Any, trust: Any) -> Any:
+    verify.expect(data[:1] != b"\x83", "it is a shard proof; use quipu.shards.verify_shard_proof")
+    return verify.check_state_proof(data, zero, trust)
+
+
+def _verify_state(
+    data: bytes, genesis: Any, question: Any, at: Any, max_age: float | None, trust: Any, check: Any = _check_unsharded
+) -> ProvenScan:
     data, max_age = _checked_bytes(data, "a proof", "Client.proof()"), _checked_seconds(max_age, "max_age")
     at = None if at is None else _as_count(at, "at")
-    proof, answer, more, _, signers, _, moment = verify.check_state_proof(data, _block_zero(genesis), _trusted(trust))
+    proof, answer, more, _, signers, _, moment = check(data, _block_zero(genesis), _trusted(trust))
     verify.expect(proof.question == question, "it is a proof for another key, prefix or namespace")
     verify.expect(at in (None, proof.height), f"it shows the state at height {proof.height}, not at {at}")
     if max_age is not None:
@@ -645,21 +666,152 @@ def base_url(node: str) -> str:
     raise InvalidValue(f"{node!r} is not the URL of a node; write it like {examples}")
 
 
+class _Runtime:
+    """How a call waits. This class blocks the thread; `quipu.aio` substitutes one that suspends an asyncio task.
+
+    So the package must wait only through this class and its connections, and must hold no lock while it waits."""
+
+    def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    def connect(self, connection: http.client.HTTPConnection) -> None:
+        connection.connect()
+
+    def sending(self, client: "Client", signed: bytes) -> None:
+        """Called before a transaction leaves the process."""
+
+    def relaying(self, intent: Any) -> contextlib.AbstractContextManager[None]:
+        """Surrounds the transactions that are the steps of one intent."""
+        return contextlib.nullcontext()
+
+
+_runtime = contextvars.ContextVar("runtime", default=_Runtime())
+
+
+class _Pool:
+    """Idle connections. urllib keeps none, and a copy of this file must work without a further library.
+
+    There is no lock, which a fork could copy while it is held. A thread owns a connection once it has popped it."""
+
+    def __init__(self) -> None:
+        self._idle: dict[http.client.HTTPConnection, tuple[object, float]] = {}  # with its route and its expiry
+
+    def take(self, route: object) -> http.client.HTTPConnection | None:
+        """The last used connection for `route` that is still open. Also closes those that have expired."""
+        now = time.monotonic()
+        for connection, (_, expiry) in self._idle.copy().items():
+            if expiry < now and self._idle.pop(connection, None):
+                connection.close()
+        while found := [connection for connection, kept in self._idle.copy().items() if kept[0] == route]:
+            if self._idle.pop(connection := found[-1], None):
+                # An idle connection is readable only if the server has closed it, or has sent something unrequested.
+                if not _is_readable(connection.sock):
+                    return connection
+                connection.close()
+        return None
+
+    def keep(self, route: object, connection: http.client.HTTPConnection) -> None:
+        if len(self._idle) < _MOST_IDLE:
+            self._idle[connection] = route, time.monotonic() + _LONGEST_IDLE
+        else:
+            connection.close()
+
+    def close(self) -> None:
+        for connection in self._idle.copy():
+            if self._idle.pop(connection, None):
+                connection.close()
+
+    __del__ = close
+
+
+def _is_readable(sock: socket.socket) -> bool:
+    if not hasattr(select, "poll"):  # Windows; elsewhere `select` fails for descriptors above 1023
+        return bool(select.select([sock], [], [], 0)[0])
+    poll = select.poll()
+    poll.register(sock, select.POLLIN)
+    return bool(poll.poll(0))
+
+
+class _Response(http.client.HTTPResponse):
+    """Calls its attribute `release` once: with True after the whole body is read, or with False if it is closed."""
+
+    def read(self, amt: int | None = None) -> bytes:
+        data = super().read(amt)
+        if self.isclosed() and (release := vars(self).pop("release", None)):
+            release(not self.length)
+        return data
+
+    def close(self) -> None:
+        super().close()
+        if release := vars(self).pop("release", None):
+            release(False)
+
+
 class Connector:
-    """Makes a urllib handler give up soon on each address of a name, and name the host if DNS fails."""
+    """Makes a urllib handler reuse connections, give up soon on each address of a name, and name the host if DNS
+    fails."""
+
+    # A weak reference: urllib's handlers form cycles, which would keep the connections of a dropped client open.
+    _pool: Callable[[], _Pool | None] = staticmethod(lambda: None)
 
     def do_open(self, http_class: type, request: urllib.request.Request, **options: Any) -> http.client.HTTPResponse:
-        class Connection(http_class):
-            def connect(self) -> None:
-                timeout, self.timeout = self.timeout, min(self.timeout, CONNECT_TIMEOUT)
-                try:
-                    super().connect()
-                except socket.gaierror as error:
-                    text = f"the DNS lookup of {self.host} failed ({error.strerror}); check the name and the resolver"
-                    raise socket.gaierror(error.errno, text) from None
-                self.sock.settimeout(timeout)
+        if not request.host:
+            raise urllib.error.URLError("no host given")
+        headers = {name.title(): value for name, value in (request.headers | request.unredirected_hdrs).items()}
+        tunnel = request._tunnel_host
+        login = headers.pop("Proxy-Authorization", None) if tunnel else None  # which must not reach the node
+        # With the process id, a forked child never uses a connection of its parent.
+        route = os.getpid(), type(_runtime.get()), http_class, request.host, tunnel, login, options.get("context")
+        if (pool := self._pool()) and (connection := pool.take(route)):
+            try:
+                return self._exchange(connection, route, request, headers)
+            except (ConnectionError, ssl.SSLError):
+                # The server has closed it just now. A transaction may have arrived, and `Client.ask` must learn that.
+                if request.data is not None:
+                    raise
+            except urllib.error.URLError as error:  # the request was not sent completely
+                if isinstance(error.reason, TimeoutError):
+                    raise
+        connection = http_class(request.host, timeout=min(request.timeout, CONNECT_TIMEOUT), **options)
+        connection.response_class = _Response
+        connection.set_debuglevel(self._debuglevel)
+        if tunnel:
+            connection.set_tunnel(tunnel, headers={"Proxy-Authorization": login} if login else {})
+        return self._exchange(connection, route, request, headers)
 
-        return super().do_open(Connection, request, **options)
+    def _exchange(self, connection: Any, route: object, request: Any, headers: dict[str, str]) -> _Response:
+        try:
+            _send_request(connection, request, headers)
+            response = connection.getresponse()
+        except BaseException:
+            connection.close()
+            raise
+        # After an error, the server may not have read the body, and a load balancer may have a better node.
+        is_healthy = 200 <= response.status < 300 or response.status == 404 and request.data is None
+
+        def release(is_complete: bool) -> None:
+            if is_complete and is_healthy and connection.sock and (pool := self._pool()):
+                pool.keep(route, connection)
+            else:
+                connection.close()
+
+        response.url, response.msg, response.release = request.full_url, response.reason, release
+        return response
+
+
+def _send_request(connection: Any, request: urllib.request.Request, headers: dict[str, str]) -> None:
+    """Connects if necessary, and sends. Like urllib, it wraps errors in `URLError`; see `may_have_arrived`."""
+    try:
+        if connection.sock is None:
+            _runtime.get().connect(connection)
+        connection.sock.settimeout(request.timeout)
+        is_chunked = "Transfer-Encoding" in headers
+        connection.request(request.get_method(), request.selector, request.data, headers, encode_chunked=is_chunked)
+    except socket.gaierror as error:
+        text = f"the DNS lookup of {connection.host} failed ({error.strerror}); check the name and the resolver"
+        raise urllib.error.URLError(socket.gaierror(error.errno, text)) from None
+    except OSError as error:
+        raise urllib.error.URLError(error) from error
 
 
 class HTTPHandler(Connector, urllib.request.HTTPHandler):
@@ -685,7 +837,7 @@ class _Backoff:
         """Returns False, without a pause, once the timeout has passed."""
         if (remaining := self.deadline - time.monotonic()) <= 0:
             return False
-        time.sleep(min(remaining, self.delay * random.uniform(0.5, 1.5)))
+        _runtime.get().sleep(min(remaining, self.delay * random.uniform(0.5, 1.5)))
         self.delay = min(2 * self.delay, 0.5)
         return True
 
@@ -731,6 +883,7 @@ class Client:
         except OSError as error:
             error.strerror = f"cannot read PEM certificates from ca={ca!r}: {error.strerror}"
             raise
+        self._connection_pool = _Pool()
         self.id, self.timeout = network, _checked_seconds(timeout, "timeout")
         self.lifetime: float | None = None  # the default, once the network's limit has been requested
         self.chain_time: float = 0  # lifetimes count from here while the chain's time is ahead of the clock
@@ -741,6 +894,16 @@ class Client:
             self.id = self._zero.header.network.hex()
             if network is not None and _from_hex(network, "a network id").hex() != self.id:
                 raise InvalidValue(f"the genesis is of network {self.id}, not {network}")
+
+    def close(self) -> None:
+        """Closes the idle connections. A later request opens a new one."""
+        self._connection_pool.close()
+
+    def __enter__(self) -> "Client":
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     def network(self):
         """Who takes part: organisations, nodes, members, namespaces."""
@@ -861,6 +1024,9 @@ class Client:
 
         Returns a list in the order of `transactions`, with the result of each or the `Error` that `submit` raised
         for it. The chain may order them differently. If this method itself raises an `Error`, it has sent nothing."""
+        return self._pipeline(transactions, window, memo, lifetime, wait).run(self, window)
+
+    def _pipeline(self, transactions: Any, window: int, memo: Any, lifetime: float | None, wait: str) -> "_Pipeline":
         if not _is_collection(transactions):
             raise _wrong_type("transactions", "an iterable", transactions)
         if type(window) is not int:
@@ -883,7 +1049,7 @@ class Client:
                 self.sign(delete("-"), memo=memo, lifetime=LIFETIME if lifetime is None else lifetime)
             self._read_expiry_basis()
             self._may_read([], is_blind=wait == "none")
-        return _Pipeline(batch, {"memo": memo, "lifetime": lifetime, "wait": _checked_wait(wait)}).run(self, window)
+        return _Pipeline(batch, {"memo": memo, "lifetime": lifetime, "wait": _checked_wait(wait)})
 
     def follow_chain_time(self, lifetime: float) -> bool:
         """Returns whether the chain's time is more than `lifetime` ahead, and then counts lifetimes from it."""
@@ -899,6 +1065,7 @@ class Client:
         id, wait = transaction_id(signed), _checked_wait(wait)
         deadline = time.monotonic() + PATIENCE
         has_arrived = False
+        _runtime.get().sending(self, signed)
         while True:
             answer = self.ask("/v1/transactions", signed, has_arrived=has_arrived, wait=wait, timeout=10)
             if answer.get("id") != id:
@@ -1001,7 +1168,7 @@ class Client:
                 if refused.code != "not_known_here" or (lacking | untrusted).issuperset(self.nodes):
                     raise
             self._leave(node)
-            time.sleep(0.5)
+            _runtime.get().sleep(0.5)
 
     # What the methods above are made of.
 
@@ -1190,7 +1357,7 @@ class Client:
                         raise _unsettled(body, _as_error(error, failures)) from error
                     raise _as_error(error, failures)
             self._leave(node)
-            time.sleep(0 if is_lacking else 0.5)
+            _runtime.get().sleep(0 if is_lacking else 0.5)
 
     def open(self, path, query, body, headers, timeout: float | None = None):
         query = {name: as_bytes(value, name) if isinstance(value, str) else value for name, value in query.items()}
@@ -1203,7 +1370,9 @@ class Client:
         request = urllib.request.Request(url, body, self.headers | headers | kind)
         # After a redirect to a closed port, a transaction would seem never to have left this process.
         redirects = [_NoRedirects()] if body is not None and self._verifies() else []
-        opener = urllib.request.build_opener(HTTPHandler(), HTTPSHandler(context=self.tls), *redirects)
+        plain, secure = HTTPHandler(), HTTPSHandler(context=self.tls)
+        plain._pool = secure._pool = weakref.ref(self._connection_pool)
+        opener = urllib.request.build_opener(plain, secure, *redirects)
         try:
             # The timeout applies to each read, so a slow answer that keeps arriving is no error.
             answer = opener.open(request, timeout=timeout or self.timeout)
@@ -1248,22 +1417,25 @@ class _Pipeline:
     def run(self, client: Client, window: int) -> list[Any]:
         with ThreadPoolExecutor(window) as pool:
             try:
-                for worker in [pool.submit(self.work, client) for _ in self.outcomes[:window]]:
+                for worker in [pool.submit(self.work, client.submit) for _ in self.outcomes[:window]]:
                     worker.result()
             finally:
                 self.is_stopped = True  # after Ctrl-C, start no further transaction
+        return self.results()
+
+    def results(self) -> list[Any]:
         cause = f"{_GIVE_UP_AFTER} transactions in a row timed out or could not be signed"
         not_sent = NotSent(f"not sent, because {cause}; see their errors")
         return [not_sent if outcome is None else outcome for outcome in self.outcomes]
 
-    def work(self, client: Client) -> None:
+    def work(self, submit: Callable[..., Any]) -> None:
         while True:
             with self.lock:
                 index, operations = next(self.queue, (None, None))
             if index is None or self.is_stopped:
                 return
             try:
-                outcome = client.submit(*operations, **self.options)
+                outcome = submit(*operations, **self.options)
             except Error as error:
                 outcome = error
             except Exception as error:  # from a subclass or a signer; the other results must survive it

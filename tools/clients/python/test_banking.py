@@ -1,6 +1,7 @@
 """Freezes, refunds, new issuers and statements. The live tests need the network of `test_policies`, and on it a
 namespace `bank` with controls."""
 
+import asyncio
 import json
 import unittest
 from datetime import UTC, datetime, timedelta
@@ -10,7 +11,8 @@ from unittest import mock
 
 import quipu
 import verify
-from quipu import _intents, assets
+from quipu import _intents, aio, assets
+from test_aio import cancel_at
 from test_policies import GENESIS, NODE, connect
 
 FAR = 2**52
@@ -46,6 +48,24 @@ class Live(unittest.TestCase):
         first = call(*arguments, **options)
         self.assertEqual((first["repeated"], call(*arguments, **options)), (False, first | {"repeated": True}))
         return first
+
+    def test_asyncio_repeats_a_cancelled_payment(self):
+        async def main():
+            client = aio.Client(NODE, key=connect("alice").key, genesis=GENESIS)
+            euro = aio.Asset(client, "bank", "py-aio")
+            [write] = await cancel_at(euro.transfer(10, payee="bob", id="py-aio-1"))
+            again = await euro.transfer(10, payee="bob", id="py-aio-1")
+            self.assertEqual((again["repeated"], again["id"]), (True, write.id))
+            await client.submit_instructions(await euro.operations.transfer(1, payee="bob", id="py-aio-2"))
+            self.assertEqual((await euro.proven_balance("bob", GENESIS)).available, "11.00")
+            self.assertEqual((await anext(euro.statement("bob", reverse=True)))["id"], "py-aio-2")
+            self.assertEqual((await anext(euro.payments("bob", again["height"])))[1]["id"], write.id)
+            land = aio.OwnedKeys(client, "land")
+            await land.put("py-aio", "meadow")
+            self.assertEqual(await land.owner("py-aio"), "alice")
+
+        bank("py-aio")
+        asyncio.run(main())
 
     def paid(self, *results):
         """The payments that receipts prove. Each receipt must read as the node reads its transaction."""

@@ -1,5 +1,6 @@
 """Sharded namespaces. The Rust test that runs this starts two shards, and adds and removes one when asked."""
 
+import asyncio
 import contextlib
 import json
 import os
@@ -15,8 +16,9 @@ from typing import Any
 from unittest import mock
 
 import quipu
-from quipu import _intents, _ring, policies, shards
+from quipu import _intents, _ring, aio, policies, shards
 from quipu.shards import Aborted, InDoubt, NoRoute, Ring, Shards, bucket_of, stored_key
+from test_aio import cancel_at
 from test_gateway import LOCKED, Gateway, claim, refuse
 
 DIR = Path(os.environ.get("QUIPU_SHARDS_DIR", "."))
@@ -58,6 +60,14 @@ def prepare(router: Shards, keys: list[str], value: str) -> _intents.IntentRun:
     run = _intents.IntentRun(router._split([quipu.put(key, value) for key in keys]), router._routes.client)
     run.prepare()
     return run
+
+
+def cli(*arguments: Any) -> int:
+    return subprocess.run(["quipu", "--network", DIR / "net", *arguments], capture_output=True).returncode
+
+
+def genesis_of(shard: Any) -> Path:
+    return DIR / "net" / shard.name / "genesis.toml"
 
 
 @unittest.skipUnless(NODE, "QUIPU_SHARDS_NODE names no network")
@@ -264,8 +274,80 @@ class Sharded(unittest.TestCase):
         misled = Shards(client(), urls={"shard2": NODE})
         self.assertRaisesRegex(NoRoute, "is a node of network", list, misled.scan())
 
+    def test_proofs_are_judged_as_by_the_cli(self) -> None:
+        router, file = Shards(client()), DIR / "python.proof"
+        key, far = spread(router, "py/proof/")
+        old, new = (router.put(key, value).result["height"] for value in ("old", "new"))
+        (shard, good), other = router.proof(key, max_age=30), router.shard_of(far)
+        genesis, verify = genesis_of(shard), shards.verify_shard_proof
+        self.assertEqual(verify(good, genesis, key, max_age=3600).value, "new")
+        earlier = router.proof(key, at=old).data
+        self.assertEqual(verify(earlier, genesis, key, at=old).value, "old")
+        self.assertIsNone(verify(router.proof(far).data, genesis_of(other), far).value)
+        self.assertRaisesRegex(NoRoute, "did not serve", router.proof, key, at=1)
+        self.assertRaisesRegex(quipu.Wrong, "earlier state", verify, earlier, genesis, key, max_age=3600)
+        self.assertRaisesRegex(quipu.Wrong, "another key", verify, good, genesis, far)
+        self.assertRaisesRegex(quipu.Wrong, "another key", verify, good, genesis, key, "land")
+        self.assertRaisesRegex(quipu.Wrong, "not a shard proof", verify, shard.client.proof(key), genesis, key)
+        self.assertRaisesRegex(quipu.Wrong, "verify_shard_proof", quipu.verify_proof, good, genesis, key)
+
+        def join(stored: bytes, record: str = "shard/default", at: str = new) -> bytes:
+            return b"\x83" + shard.client.proof(record, "quipu.system", at) + shard.client.proof(stored, at=new)
+
+        def judge(data: bytes) -> int:
+            file.write_bytes(data)
+            return cli("proof", "verify", file, "--genesis", genesis)
+
+        self.assertEqual([judge(good), judge(earlier), judge(join(stored_key(key)))], [0, 0, 0])
+        bad = [
+            (join(stored_key(far)), far),  # absent, but only from this shard
+            (join(stored_key(key)[:2] + far.encode()), far),
+            (join(stored_key(key), at=old), key),
+            (join(stored_key(key), "ring/default"), key),
+            (router.proof(far).data, far),
+            (good[:-1], key),
+            (good + b"\0", key),
+        ]
+        for index in [1, *range(0, len(good), len(good) // 8)]:
+            bad.append((good[:index] + bytes([good[index] ^ 1]) + good[index + 1 :], key))
+        for number, (data, asked) in enumerate(bad):
+            with self.subTest(number):
+                self.assertEqual(judge(data), 3)
+                self.assertRaises(quipu.Wrong, verify, data, genesis, asked)
+
+        self.assertEqual(cli("get", key, "--proof", "--out", file), 0)
+        self.assertEqual(verify(file.read_bytes(), genesis, key).value, "new")
+        genesis = genesis_of(router.apply(quipu.put("py{proof}" + name, name) for name in "abc").shard)
+        self.assertEqual(cli("scan", "py{proof}", "--after=py{proof}a", "--limit=1", "--proof", "--out", file), 0)
+        scan = shards.verify_shard_scan_proof(file.read_bytes(), genesis, "py{proof}", after="py{proof}a")
+        self.assertEqual(([entry["key"] for entry in scan.entries], scan.more), (["py{proof}b"], True))
+        self.assertRaises(quipu.Wrong, shards.verify_shard_scan_proof, file.read_bytes(), genesis, "py{proof}")
+
+    def test_asyncio_ends_an_intent_that_was_cancelled_at_any_step(self) -> None:
+        keys = sorted(spread(Shards(client()), "py/aio/"))
+
+        async def main() -> None:
+            router = aio.Shards(aio.Client(NODE, key=client().key, genesis=DIR / "net/shard1"))
+            shard, result, _ = await router.put(keys[0], "first")
+            self.assertEqual((await shard.client.transaction(result["id"]))["status"], "applied")
+            proof = await router.proof(keys[0])
+            self.assertEqual(shards.verify_shard_proof(proof.data, genesis_of(proof.shard), keys[0]).value, "first")
+            for step, is_sent in [(1, False), (1, True), (2, True), (3, True), (4, False), (5, True)]:
+                value = f"{step} {is_sent}"
+                [write] = await cancel_at(router.apply(quipu.put(key, value) for key in keys), step, is_sent)
+                self.assertEqual((await write.outcome())["status"], "applied")
+                self.assertEqual([entry["value"] async for entry in router.scan("py/aio/")], [value] * 2)
+            [write] = await cancel_at(router.apply(quipu.require(key, "absent") for key in keys))
+            for _ in range(2):
+                self.assertEqual((await write.outcome())["detail"], "condition_failed")
+            for key in keys:
+                await router.delete(key, lock_timeout=0)
+            self.assertEqual(len(await router.history(keys[1])), 7)
+
+        asyncio.run(main())
+
     def test_shards_change_under_a_running_client(self) -> None:
-        router, idle = Shards(client()), [Shards(client(genesis=None)) for _ in range(3)]
+        router, idle = Shards(client()), [Shards(client(genesis=None)) for _ in range(4)]
         first = router.ring()
         expected = {f"py/move/{number:03}": "old" for number in range(60)}
         for old in [router, *idle]:
@@ -289,6 +371,8 @@ class Sharded(unittest.TestCase):
         owners = router.ring().owners()
         moved = next(key for key in keys if owners[bucket_of(key)] not in first.ledgers)
         self.assertEqual(idle[0].put(moved, expected[moved]).shard.name, "shard3")
+        proven = shards.verify_shard_proof(idle[3].proof(moved).data, DIR / "net/shard3/genesis.toml", moved)
+        self.assertEqual(proven.value, expected[moved])
         moves = [change["deleted"] for change in idle[0].history(moved) if change["moved"]]
         self.assertEqual(moves, [True, False])
 

@@ -3,13 +3,14 @@
 mypy checks this file too. In strict mode it fails if a line with `type: ignore` has no such error.
 """
 
+import asyncio
 import importlib.metadata
 import sys
 from collections.abc import Mapping
 from typing import Any, assert_type
 
 import quipu
-from quipu import assets, policies, responses
+from quipu import aio, assets, policies, responses
 
 
 def misuse(client: quipu.Client) -> None:
@@ -19,6 +20,20 @@ def misuse(client: quipu.Client) -> None:
     next(client.history("key"))["author"]  # type: ignore[typeddict-item]
     client.submit_many([])[0]["height"]  # type: ignore[index]
     assets.Asset(client, "cash", "EUR").transfer(12.5, payee="bob", id="1")  # type: ignore[arg-type]
+
+
+async def misuse_asyncio(client: aio.Client) -> None:
+    client.get("key")  # type: ignore[unused-coroutine]
+    await client.get(100)  # type: ignore[arg-type]
+    await aio.Asset(client, "cash", "EUR").transfer(12.5, payee="bob", id="1")  # type: ignore[arg-type]
+    await aio.Shards(client).put("key", "value", wait="none")  # type: ignore[arg-type]
+    assert_type((await aio.Shards(client).put("key", "value")).shard.client, aio.Client)
+
+
+async def read_with_asyncio() -> None:
+    async with aio.Client(sys.argv[1]) as client:
+        expect_fields(assert_type(await client.get("installed"), responses.Value | None), responses.Value)
+        expect_fields(assert_type(await anext(client.scan("installed")), responses.Entry), responses.Entry)
 
 
 def expect_fields(response: Mapping[str, object] | None, declared: Any) -> None:
@@ -31,7 +46,7 @@ package = importlib.metadata.distribution("quipu-client")
 top_level = {path.parts[0] for path in package.files or [] if not path.parts[0].endswith(".dist-info")}
 assert top_level == {"quipu"}, top_level
 assert any(path.name == "LICENSE" for path in package.files or [])
-assert [name.partition(">")[0] for name in package.requires or []] == ["blake3", "cryptography"]
+assert [name.partition(">")[0] for name in package.requires or []] == ["blake3", "cryptography", "greenlet"]
 assert "verify" not in sys.modules
 
 client = quipu.Client(sys.argv[1], key=quipu.read_key("net/client.key"))
@@ -48,6 +63,7 @@ for event in client.watch(since=result["height"]):
     assert_type(event[1], responses.TransactionRecord)
 assert policies.read_governance(client) == (0, {})
 assert assets.parse_amount("12.5", 2) == 1250
+asyncio.run(read_with_asyncio())
 network = client.network()
 expect_fields(result, responses.Result)
 expect_fields(client.transaction(result["id"]), responses.TransactionRecord)

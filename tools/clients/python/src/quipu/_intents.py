@@ -3,6 +3,7 @@
 Atomicity does not depend on this code: the ledgers check every step, and `quipu relay` can take over at any point.
 """
 
+import copy
 import secrets
 import time
 from collections.abc import Callable
@@ -72,7 +73,7 @@ class IntentRun:
 
     def run(self, timeout: float) -> Result:
         """Carries the intent to its end, and returns the transaction that recorded the commit on the home ledger."""
-        backoff, is_stale = quipu._Backoff(timeout), False
+        backoff, is_stale = quipu._Backoff(timeout), self._may_have_arrived
         while True:
             try:
                 if is_stale:
@@ -94,6 +95,15 @@ class IntentRun:
         if self._decision != "commit":
             raise Aborted(self.id, self._refusal or "intent_expired", result, self._rule)
         return result
+
+    def resume(self, timeout: float) -> Result:
+        """Like `run`, after a run that was interrupted at any point. It works on a copy, as another relayer would."""
+        other = copy.copy(self)
+        other._statuses, other._heights, other._may_have_arrived = dict(self._statuses), dict(self._heights), True
+        return other.run(timeout)
+
+    def operations(self) -> list[Operation]:
+        return [operation for leg in self._legs.values() for operation in leg]
 
     def confirm_decision(self, timeout: float) -> bool:
         """After `run`, returns whether a state proof confirms the decision that the nodes reported, and raises

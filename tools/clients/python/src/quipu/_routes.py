@@ -228,7 +228,7 @@ class Routes:
             raise NoRoute(f"the link to shard {link.name!r} has no URL; pass one as urls={{{link.name!r}: URL}}")
         # Without the token, which was issued for the first ledger's nodes.
         client = quipu.Client(*link.urls, key=self._client.key, network=link.network, timeout=self._client.timeout)
-        client.tls = self._client.tls
+        client.tls, client._connection_pool = self._client.tls, self._client._connection_pool
         return client
 
     def _add(

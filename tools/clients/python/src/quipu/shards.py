@@ -16,6 +16,7 @@ import quipu
 from quipu._intents import Aborted, InDoubt, IntentRun
 from quipu._ring import BUCKETS, Ring, bucket_of, decode_buckets, encode_buckets, stored_key, tag_of
 from quipu._routes import Connect, Link, NoRoute, Routes, Shard, Urls
+from quipu._shard_proofs import fetch_shard_proof, verify_shard_proof, verify_shard_scan_proof
 from quipu._submit import Options
 from quipu.responses import Change, Data, Entry, Operation, Result, Value
 
@@ -28,11 +29,14 @@ __all__ = [
     "Shard",
     "ShardChange",
     "ShardEntry",
+    "ShardProof",
     "ShardValue",
     "Shards",
     "Written",
     "bucket_of",
     "stored_key",
+    "verify_shard_proof",
+    "verify_shard_scan_proof",
 ]
 
 _LONGEST_VALUE = 128 * 1024
@@ -60,6 +64,13 @@ class Written(NamedTuple):
     shard: Shard
     result: Result
     intent: str | None  # the id of the intent, if the keys were on several shards
+
+
+class ShardProof(NamedTuple):
+    """An unverified proof. Pass `data` to `verify_shard_proof`, with the genesis of `shard`."""
+
+    shard: Shard
+    data: bytes
 
 
 class Shards:
@@ -101,6 +112,17 @@ class Shards:
         """The value of a key and its version. None if it has none."""
         network, value = self._read(key)
         return None if value is None else {**value, "key": quipu._as_data(quipu.as_bytes(key)), "shard": network}
+
+    def proof(self, key: Data, *, at: int | str | None = None, max_age: float | None = None) -> ShardProof:
+        """Fetches the proof of a key's value or absence, and that its shard served the key's bucket. `at` is a height
+        of the shard that serves it now. `max_age` is as in `Client.proof`."""
+
+        def attempt() -> ShardProof:
+            network = self._routes.table()[1][bucket_of(key)]
+            data = fetch_shard_proof(self._routes.client(network), key, self.namespace, at, max_age)
+            return ShardProof(self._routes.shard(network), data)
+
+        return self._routes.retry(attempt)
 
     def put(self, key: Data, value: Data, **options: Unpack[Options]) -> Written:
         return self.apply(quipu.put(key, value, self.namespace), **options)
@@ -189,7 +211,8 @@ class Shards:
             declared = {network: legs[network] + reads[network] for network in legs}
             run = IntentRun(declared, self._routes.client, options.get("memo", b""))
             try:
-                written = Written(self._routes.shard(run.home), run.run(timeout), run.id)
+                with quipu._runtime.get().relaying(run):
+                    written = Written(self._routes.shard(run.home), run.run(timeout), run.id)
                 break
             except Aborted as aborted:
                 if aborted.detail in _TEMPORARY and run.confirm_decision(timeout):
