@@ -12,6 +12,7 @@
 //! | Sign and submit in one call | [`Client::writer`], [`Writer::apply`] |
 //! | Keep the key in an ssh-agent or a KMS | [`crypto::signer`], [`Client::writer_with`], the feature `ssh-agent` |
 //! | Sign now, submit later | [`ledger::transaction::SignedTransaction::sign`], [`Client::submit`] |
+//! | Write exactly once across a crash | [`Writer::with_journal`], [`Client::settle`] |
 //! | Wait until an outcome is certified, and verify it | [`Client::receipt`] |
 //! | Read a key, a block, a proof or a node's status | [`Client::call`], with a [`protocol::RequestBody`] |
 //! | List keys, or the versions of a key | [`Client::scan`], [`Client::history`] |
@@ -99,8 +100,8 @@ pub use quipu_genesis as genesis;
 pub use quipu_ledger as ledger;
 
 pub use self::client::{
-    Applied, Asset, Assets, Client, ClientError, ClientSettings, Endpoint, FailureCheck, Found, KnownNetwork, Listing,
-    ProofError, ReadError, ReadOptions, SeedNode, WriteError, Writer, rules,
+    Applied, Asset, Assets, Client, ClientError, ClientSettings, Endpoint, FailureCheck, Found, Journal, KnownNetwork,
+    Listing, ProofError, ReadError, ReadOptions, SeedNode, SignedWrite, WriteError, Writer, rules,
 };
 pub use self::file_hash::file_hash;
 #[cfg(feature = "ssh-agent")]

@@ -13,6 +13,7 @@ mod mover;
 mod proofs;
 mod routes;
 mod rules;
+mod settle;
 mod shard_reads;
 mod shard_writes;
 mod shards;

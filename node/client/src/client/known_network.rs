@@ -171,6 +171,14 @@ impl KnownNetwork {
         self
     }
 
+    pub(super) const fn membership_block(&self) -> &Block {
+        &self.membership
+    }
+
+    pub(super) fn contacts(&self) -> &[SeedNode] {
+        &self.contacts
+    }
+
     /// The selected nodes, contacts first.
     pub(super) fn nodes(&self) -> Vec<RemoteNode> {
         let is_selected = |node: &&membership::Node| match &self.selection {

@@ -40,12 +40,12 @@ pub enum ProofError {
     TimedOut,
 }
 
-/// The result of [`Client::check_failure`].
+/// The result of [`Client::check_failure`] and [`Client::settle`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureCheck {
     /// The transaction has failed permanently, so its operations may be signed again.
     Failed,
-    /// The node's answer was false: the transaction was applied at this height and position.
+    /// The transaction was applied at this height and position. A node that reported a failure was wrong.
     Applied(Version),
     /// No node proved either. A second signature could apply the operations twice.
     Unproven,

@@ -14,6 +14,7 @@ use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::{SignedTransaction, SigningError, TRANSACTION_VERSION, TransactionBody};
 
 use super::expiry::LIFETIME_MS;
+use super::journal::{Journal, SignedWrite, record_in};
 use super::rules::{MAX_ATTEMPTS, RuleRefusal, RulesError};
 use crate::backoff::Backoff;
 use crate::protocol::{Rejection, ResponseBody, TransactionStatus, Unavailable};
@@ -29,7 +30,8 @@ pub struct Writer {
     key: Arc<dyn KeySigner>,
     network: NetworkId,
     timeout: Duration,
-    memo: Vec<u8>,
+    pub(crate) memo: Vec<u8>,
+    pub(crate) journal: Option<Arc<dyn Journal>>,
 }
 
 /// The transaction that applied the operations, as a node reports it.
@@ -97,6 +99,9 @@ pub enum WriteError {
     /// The signer gave no valid signature. This call changed nothing.
     #[error(transparent)]
     Signer(SignerError),
+    /// The [`Journal`] failed, so what was signed has not been sent. This call changed nothing.
+    #[error("cannot record the write before sending it: {0}")]
+    Unrecorded(String),
 }
 
 /// Calls `sign` with `key`: directly if the key is in memory, and otherwise on a thread that may block.
@@ -151,6 +156,7 @@ impl Client {
             network,
             timeout,
             memo: Vec::new(),
+            journal: None,
         }
     }
 }
@@ -161,6 +167,13 @@ impl Writer {
     pub fn with_memo(&self, memo: impl Into<Vec<u8>>) -> Self {
         let memo = memo.into();
         Self { memo, ..self.clone() }
+    }
+
+    /// Returns a writer that records each transaction in `journal` before it sends it.
+    #[must_use]
+    pub fn with_journal(mut self, journal: Arc<dyn Journal>) -> Self {
+        self.journal = Some(journal);
+        self
     }
 
     /// Submits one instruction with its guards. `id` is among the ids of the acting owner. For a void, that is the
@@ -377,6 +390,7 @@ impl Writer {
             memo: self.memo.clone(),
         };
         let signed = run_signer(&self.key, |key| SignedTransaction::sign_with(body, key)).await?;
+        record_in(self.journal.as_ref(), SignedWrite::Transaction(signed.clone())).await?;
         match self.client.submit(&signed, self.timeout).await {
             Ok(ResponseBody::Executed(status)) if status.id == signed.id() => Ok(status),
             Ok(ResponseBody::Rejected(rejection)) => Err(rejection.into()),

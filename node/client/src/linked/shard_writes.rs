@@ -1,5 +1,7 @@
 //! Writes to a sharded namespace: one transaction if all keys are on one shard, and otherwise an intent.
 
+use std::sync::Arc;
+
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::random;
 use quipu_crypto::signer::KeySigner;
@@ -11,8 +13,8 @@ use quipu_ledger::shard::{Bucket, stored_key};
 
 use super::{Ledger, LinkedError, Phase, Shards};
 use crate::client::rules::MAX_ATTEMPTS;
-use crate::client::{run_signer, wall_time};
-use crate::{Applied, FailureCheck, ProofError, WriteError};
+use crate::client::{record_in, run_signer, wall_time};
+use crate::{Applied, FailureCheck, Journal, ProofError, SignedWrite, WriteError};
 
 /// The deadline of an intent that spans shards. If its client dies, a relayer commits it earlier, or aborts it then.
 const INTENT_LIFETIME_MS: u64 = 60_000;
@@ -36,6 +38,21 @@ const fn is_temporary(error: &LinkedError) -> bool {
 }
 
 impl Shards {
+    /// Returns a client whose transactions have this memo. It refuses operations that span shards, because an intent
+    /// has no memo.
+    #[must_use]
+    pub fn with_memo(mut self, memo: impl Into<Vec<u8>>) -> Self {
+        self.memo = memo.into();
+        self
+    }
+
+    /// Returns a client whose [`Self::apply`] records each transaction or intent in `journal` before it sends it.
+    #[must_use]
+    pub fn with_journal(mut self, journal: Arc<dyn Journal>) -> Self {
+        self.journal = Some(journal);
+        self
+    }
+
     /// Groups operations by the shard that is believed to serve them, and adds the bucket to their keys. Operations in
     /// other namespaces go to the first ledger as they are.
     ///
@@ -93,7 +110,9 @@ impl Shards {
         let [(_, operations)] = groups.as_slice() else {
             return Box::pin(self.apply_as_intent(home, groups)).await;
         };
-        let result = home.writer().apply_declared(operations).await;
+        let mut writer = home.writer();
+        (writer.memo, writer.journal) = (self.memo.clone(), self.journal.clone());
+        let result = writer.apply_declared(operations).await;
         let applied = match result.map_err(|error| LinkedError::Write(home.name.clone(), error)) {
             Err(error @ LinkedError::Write(_, WriteError::Failed { id, .. })) if is_temporary(&error) => {
                 match home.client.check_failure(id, home.timeout).await {
@@ -112,6 +131,10 @@ impl Shards {
         home: Ledger,
         groups: Vec<(NetworkId, Vec<Operation>)>,
     ) -> Result<Attempt, LinkedError> {
+        if !self.memo.is_empty() {
+            let cause = "operations that span shards cannot have a memo".to_owned();
+            return Err(LinkedError::Write(home.name, WriteError::Unsigned(cause)));
+        }
         let given: usize = groups.iter().map(|(_, operations)| operations.len()).sum();
         let (mut attempts, mut signed) = (1, self.sign_intent(&home, groups.clone()).await?);
         loop {
@@ -131,6 +154,8 @@ impl Shards {
 
     /// `has_reads` says whether the client has added requires to the legs.
     async fn run_intent(&self, home: Ledger, signed: &SignedIntent, has_reads: bool) -> Result<Attempt, LinkedError> {
+        let recorded = record_in(self.journal.as_ref(), SignedWrite::Intent(signed.clone())).await;
+        recorded.map_err(|error| LinkedError::Write(home.name.clone(), error))?;
         let (id, mut run) = (signed.intent.id(), self.ledgers.relay(signed));
         run.run(Phase::Finished, home.timeout).await?;
         if run.progress().decision == Some(Decision::Commit) {

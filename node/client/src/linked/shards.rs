@@ -18,8 +18,8 @@ use tokio::time::{Instant, timeout};
 
 use super::routes::{Routes, held_buckets};
 use super::{Backoff, Ledger, Ledgers, LinkedError};
-use crate::ReadError;
 use crate::protocol::{Consistency, RequestBody, ResponseBody};
+use crate::{Journal, ReadError};
 
 /// The age from which a ring is compared with that of the first ledger before a request, and the timeout for that.
 const RING_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,6 +38,8 @@ pub struct Shards {
     pub(super) ledgers: Ledgers,
     pub(super) namespace: Namespace,
     pub(super) routes: Arc<RwLock<Routes>>,
+    pub(super) memo: Vec<u8>,
+    pub(super) journal: Option<Arc<dyn Journal>>,
     /// When the ring was last compared with that of the first ledger. `None` before the first survey.
     checked_at: Arc<Mutex<Option<Instant>>>,
     /// When the last survey for routing began. It is locked during one, so that concurrent requests share it.
@@ -83,6 +85,8 @@ impl Shards {
             ledgers,
             namespace,
             routes: Arc::new(RwLock::new(Routes::planned_by(ring))),
+            memo: Vec::new(),
+            journal: None,
             checked_at: Arc::default(),
             surveyed_at: Arc::default(),
         }
