@@ -18,7 +18,7 @@ use crate::check::Outcome;
 use crate::setup::Purpose;
 use crate::setup::quick_rustc::{self, Compiler};
 use crate::{
-    api, bench, command, demo, install_test, lint, manual_test, monitoring_test, package, released, setup, spark,
+    api, bench, command, demo, dist, install_test, lint, manual_test, monitoring_test, package, released, setup, spark,
 };
 
 /// A run of the checks.
@@ -100,7 +100,7 @@ impl<'a> Suite<'a> {
     fn new(root: &'a Path, full: bool) -> anyhow::Result<Self> {
         let started = Instant::now();
         println!("== set-up");
-        let mut environment = setup::prepare(root, Purpose::Tests, false)?;
+        let mut environment = setup::prepare(root, Purpose::tier(full), false)?;
         environment.push(("INSTA_UPDATE".to_owned(), "no".to_owned()));
         environment.extend((!full).then(|| (quipu_testkit::QUICK.to_owned(), "1".to_owned())));
         environment.extend(soak::seed_variables(quipu_testkit::first_seed()));
@@ -172,6 +172,11 @@ impl<'a> Suite<'a> {
             lint::javascript(suite.root, &suite.environment)
         });
         self.check("licences, sources and direction of dependencies", Self::supply_chain);
+        if self.full {
+            self.check("lints of Go, Java, the curl example and the workflows", |suite| {
+                lint::examples_and_workflows(suite.root, &suite.environment)
+            });
+        }
     }
 
     fn supply_chain(&self) -> anyhow::Result<Outcome> {
@@ -262,6 +267,7 @@ impl<'a> Suite<'a> {
             setup::prepare(root, Purpose::Package, false)?;
             package::check(root, &programs)
         });
+        self.check("files of a release", |_| dist::check(root, &programs));
         self.check("install from a git URL", |suite| {
             install_test::check(root, &suite.environment)
         });

@@ -33,9 +33,14 @@ pub(crate) fn cargo(root: &Path, variables: &[(String, String)]) -> Command {
 /// Runs `cargo tree` with `arguments`, and returns its output with one unindented package on each line.
 pub(crate) fn cargo_tree(root: &Path, arguments: &[&str]) -> anyhow::Result<String> {
     let mut tree = cargo(root, &[]);
-    tree.args(["tree", "--locked", "--prefix", "none"]).args(arguments);
-    let output = tree.stderr(Stdio::inherit()).output().context("cannot start cargo")?;
-    ensure!(output.status.success(), "`{}` failed; see above", display(&tree));
+    stdout(tree.args(["tree", "--locked", "--prefix", "none"]).args(arguments))
+}
+
+/// Runs a command that must succeed, and returns its standard output.
+pub(crate) fn stdout(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.stderr(Stdio::inherit()).output();
+    let output = output.with_context(|| format!("cannot start `{}`", display(command)))?;
+    ensure!(output.status.success(), "`{}` failed; see above", display(command));
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

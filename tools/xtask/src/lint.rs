@@ -1,4 +1,5 @@
-//! Runs ruff and mypy on Python files, and eslint and tsc on JavaScript and TypeScript files.
+//! Runs ruff and mypy on Python files, and eslint and tsc on JavaScript and TypeScript files. The full tier also lints
+//! the examples in other languages, and the GitHub workflows.
 //!
 //! Linters read tests too; type checkers read only source. The files in `tools/lint/excluded.txt` predate these checks,
 //! and nothing is reported about them. The tools' settings are in `tools/lint`.
@@ -70,6 +71,54 @@ pub(crate) fn javascript(root: &Path, environment: &Environment) -> anyhow::Resu
         failed.push("tsc");
     }
     summarise(&files, failed)
+}
+
+/// The linters of the full tier: the folder and the extension of their files, their name, and a shell line that checks
+/// the file `$1`. Each file is a program of its own.
+const FULL_TIER: [(&str, &str, &str, &str); 6] = [
+    ("", "go", "gofmt", r#"gofmt "$1" | diff "$1" -"#),
+    ("", "go", "go", r#"go vet "$1""#),
+    (
+        "",
+        "java",
+        "javac",
+        r#"javac -Xlint:all -Werror --release 17 -d "$SCRATCH" "$1""#,
+    ),
+    (
+        "",
+        "java",
+        "checkstyle",
+        r#"checkstyle -c "$SETTINGS/checkstyle.xml" "$1""#,
+    ),
+    ("tools/clients/", "sh", "shellcheck", r#"shellcheck "$1""#),
+    (".github/workflows/", "yml", "actionlint", r#"actionlint "$1""#),
+];
+
+/// Checks the Go and Java files, the clients' shell scripts and the workflows of the git checkout at `root`.
+pub(crate) fn examples_and_workflows(root: &Path, environment: &Environment) -> anyhow::Result<Outcome> {
+    let (scratch, settings) = (tempfile::tempdir()?, settings()?);
+    let shell = |line: &str, argument: &str| {
+        let mut shell = tool(root, environment, "sh", &["-c", line, "sh", argument]);
+        shell.env("SCRATCH", scratch.path()).env("SETTINGS", &settings);
+        shell
+    };
+    let (mut checked, mut failed, mut outcome) = (Vec::new(), Vec::new(), Outcome::Passed);
+    for (folder, extension, name, line) in FULL_TIER {
+        if !succeeds_quietly(&mut shell(r#"command -v "$1""#, name)) {
+            outcome = Outcome::Skipped("a linter is not installed; run `cargo xtask setup --full`");
+            continue;
+        }
+        for file in files(root, &[extension])?
+            .into_iter()
+            .filter(|file| file.starts_with(folder))
+        {
+            if !command::succeeds(&mut shell(line, &file))? {
+                failed.push(name);
+            }
+            checked.extend((!checked.contains(&file)).then_some(file));
+        }
+    }
+    summarise(&checked, failed).map(|_| outcome)
 }
 
 /// Runs tsc. It also checks imported files, so its errors in excluded files are dropped.
@@ -187,5 +236,29 @@ mod tests {
                 (&[old], ""),
             ],
         );
+    }
+
+    mod full_tier {
+        use super::*;
+
+        #[test]
+        #[ignore = "full tier: needs Go, a JDK and their linters"]
+        fn each_linter_of_the_examples_and_workflows_finds_its_fault() {
+            if FULL_TIER
+                .iter()
+                .any(|(_, _, name, _)| quipu_testkit::find_program(name).is_none())
+            {
+                return quipu_testkit::skip("a linter of the full tier is not installed");
+            }
+            let files = [
+                ("a.go", "package main\nfunc main() { x := 1; x = x }\n"),
+                ("A.java", "import java.util.*;\nclass A { List raw; }\n"),
+                ("tools/clients/a.sh", "#!/bin/sh\nls $1\n"),
+                (".github/workflows/a.yml", "on: push\n"),
+            ];
+            let all = "gofmt and go and javac and checkstyle and shellcheck and actionlint";
+            let good = [("a.go", "package main\n\nfunc main() {}\n"), ("A.java", "class A {}\n")];
+            expect(examples_and_workflows, &[(&files, all), (&good, "")]);
+        }
     }
 }

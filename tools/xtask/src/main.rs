@@ -9,13 +9,15 @@
 //! | [`ci`] | `cargo xtask test`: the checks of both tiers, in order; `cargo xtask soak` |
 //! | [`check`] | the outcome of a check that may be skipped |
 //! | [`tidy`] | checks of the repository that no standard tool does |
-//! | [`lint`] | linters and type checkers for Python, JavaScript and TypeScript |
+//! | [`lint`] | linters and type checkers for the languages other than Rust, and for the workflows |
 //! | [`demo`] | the demo: a network whose leader is killed and whose copies are verified |
 //! | [`manual_test`] | runs the manual's commands and compares their output |
 //! | [`install_test`] | tests the README's install command |
 //! | [`released`] | builds the released commits for the compatibility tests |
 //! | [`api`] | checks the public Rust API against its listing and the latest release |
 //! | [`mod@package`] | builds the Debian package, and tests installing it |
+//! | [`dist`] | makes the files of a release, and tests installing them |
+//! | [`third_party`] | the crates in the programs, and their licence notices |
 //! | [`monitoring_test`] | tests metrics, alerts and dashboard with Prometheus |
 //! | [`spark`] | the example on a Spark cluster: an audit and a query |
 //! | [`simulate`] | runs seeds of the simulator, or traces one |
@@ -33,6 +35,7 @@ mod ci;
 mod cleanup;
 mod command;
 mod demo;
+mod dist;
 mod install_test;
 mod lint;
 mod manual_test;
@@ -43,6 +46,7 @@ mod released;
 mod setup;
 mod simulate;
 mod spark;
+mod third_party;
 mod tidy;
 
 use std::path::{Path, PathBuf};
@@ -66,6 +70,9 @@ enum Task {
         /// Report what is missing without installing anything.
         #[arg(long)]
         check: bool,
+        /// Include the programs that the full tier puts on the PATH, such as helm, kube-apiserver and go.
+        #[arg(long)]
+        full: bool,
     },
     /// Run every check: format, lints, documentation and tests. Installs the tools that they need.
     Test {
@@ -116,6 +123,11 @@ enum Task {
         #[arg(long)]
         play: bool,
     },
+    /// Make the files of a release in target/dist, replacing that folder.
+    ///
+    /// They are a tarball of the programs, the Debian package, the Python wheel, the npm package, the Helm chart, a
+    /// software bill of materials and checksums.
+    Dist(dist::Options),
     /// Test the metrics, alert rules and dashboard with Prometheus on a live network.
     Observe {
         /// Use the programs in this folder instead of building them.
@@ -168,12 +180,13 @@ fn main() -> ExitCode {
 fn run(task: &Task) -> anyhow::Result<()> {
     let root = workspace_root()?;
     match task {
-        Task::Setup { check } => setup::run(&root, *check),
+        Task::Setup { check, full } => setup::run(&root, *check, *full),
         Task::Test { full } => ci::run(&root, *full),
         Task::Soak { minutes } => ci::soak(&root, *minutes),
         Task::Demo { programs, keep } => demo::run(&root, programs.as_deref(), *keep),
         Task::Manual { pages, programs } => manual_test::run(&root, pages, programs.as_deref()),
         Task::Package { programs, play } => package::run(&root, programs.as_deref(), *play),
+        Task::Dist(options) => dist::run(&root, options),
         Task::Observe { programs } => monitoring_test::run(&root, programs.as_deref()),
         Task::Spark { programs } => spark::run(&root, programs.as_deref()),
         Task::Bench(options) => bench::run(&root, options),

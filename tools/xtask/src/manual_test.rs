@@ -6,6 +6,8 @@
 //! - A command must succeed, unless its line ends with `# exits with N`. `<name>` is replaced by what an output bound.
 //! - All other lines are output, including standard error. A command with no lines after it may print anything.
 //! - A page that uses `$DATABASE_URL` gets a PostgreSQL server of its own at that URL, and `psql` on the `PATH`.
+//! - The gateway's default address stands for a reserved one. Background jobs end with the page.
+//! - `java` commands are left out if there is no JDK, which only the full tier needs. No other command may depend on them.
 
 #[cfg(test)]
 mod links;
@@ -87,7 +89,13 @@ pub(crate) fn pages(root: &Path) -> anyhow::Result<Vec<String>> {
 /// Tests one page with built programs.
 pub(crate) fn check(root: &Path, page: &str, programs: &Path) -> anyhow::Result<Outcome> {
     let text = std::fs::read_to_string(root.join(page)).with_context(|| format!("cannot read {page}"))?;
-    let steps = parse_commands(page, &text)?;
+    let text = text.replace("127.0.0.1:7300", &quipu_testkit::reserve_address().to_string());
+    let mut steps = parse_commands(page, &text)?;
+    if quipu_testkit::find_program("javac").is_none() {
+        for step in steps.extract_if(.., |step| step.command.starts_with("java ")) {
+            println!("{page}:{}: left out, because no JDK is installed", step.line);
+        }
+    }
     ensure!(!steps.is_empty(), "{page} has no ```console block to test");
     if let Some(reason) = missing_tool(root, &steps) {
         return Ok(Outcome::Skipped(reason));
@@ -106,10 +114,26 @@ pub(crate) fn check(root: &Path, page: &str, programs: &Path) -> anyhow::Result<
         if let Some(agent) = &agent {
             shell.run(&format!("export SSH_AUTH_SOCK='{}'", agent.socket().display()))?;
         }
-        run_commands(page, &steps, &shell)
+        let result = run_commands(page, &steps, &shell);
+        result.and(shell.run("kill $(jobs -p)"))
     })?;
     println!("{page}: {} commands print the expected output", steps.len());
     Ok(Outcome::Passed)
+}
+
+/// Tests a page of the tarball that is unpacked as `folder` at the top of `chroot`, which has no Rust and no browser.
+pub(crate) fn check_in_chroot(chroot: &Path, folder: &str, page: &str) -> anyhow::Result<()> {
+    let mut steps = parse_commands(page, &std::fs::read_to_string(chroot.join(folder).join(page))?)?;
+    steps.retain(|step| !step.command.starts_with("xdg-open "));
+    let shell = Shell::in_chroot(chroot, folder)?;
+    let (_, found) = shell.run("command -v cargo rustc cc")?;
+    ensure!(found.is_empty(), "the chroot has a compiler: {found}");
+    run_commands(page, &steps, &shell)?;
+    println!(
+        "{page}: {} commands print the expected output without Rust",
+        steps.len()
+    );
+    Ok(())
 }
 
 /// Says which optional tool the commands use that this machine does not have.

@@ -3,15 +3,18 @@
 //! The test creates a minimal Debian in a temporary chroot, and installs the package there with dpkg, including its
 //! maintainer scripts. It needs root, but no mounts or further privileges.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, ensure};
+use tempfile::TempDir;
 
 use crate::check::Outcome;
 use crate::setup::Purpose;
+use crate::third_party::Inventory;
 use crate::{command, demo, setup};
 
+pub(crate) const PROGRAMS: [&str; 2] = ["quipu", "quipu-node"];
 /// The script that creates the chroot.
 const CREATE_CHROOT: &str = include_str!("package/create_chroot.sh");
 /// The script that runs inside the chroot.
@@ -20,12 +23,13 @@ const TEST_INSTALL: &str = include_str!("package/test_install.sh");
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const COMPOSE: &str = "node/packaging/docker/compose.yaml";
 /// The systemd units in `node/packaging`.
-const UNITS: [&str; 5] = [
+const UNITS: [&str; 6] = [
     "quipu-node.service",
     "quipu-archive-peer.service",
     "quipu-mirror.service",
     "quipu-witness.service",
     "quipu-feeder.service",
+    "quipu-gateway.service",
 ];
 
 /// `cargo xtask package`.
@@ -43,49 +47,76 @@ pub(crate) fn run(root: &Path, built: Option<&Path>, test: bool) -> anyhow::Resu
     Ok(())
 }
 
-/// Builds the package, with the manual pages and completions that the programs generate.
 fn build(root: &Path, programs: &Path, package: &Path) -> anyhow::Result<()> {
-    let target = setup::target_directory(root)?;
-    let cargo_deb =
-        setup::downloads::cargo_deb(&target).context("cargo-deb is missing: run `cargo install --locked cargo-deb`")?;
-    let parts = target.join("release/package");
-    if parts.exists() {
-        std::fs::remove_dir_all(&parts)?;
-    }
-    std::fs::create_dir_all(&parts)?;
-    for program in ["quipu", "quipu-node"] {
-        let path = parts.join(program);
-        std::fs::copy(programs.join(program), &path).with_context(|| format!("there is no built {program}"))?;
-        let done = command::succeeds(Command::new(&path).args(["man", "--dir"]).arg(parts.join("man")))?;
-        ensure!(done, "{program} wrote no manual pages");
-        for shell in ["bash", "zsh", "fish"] {
-            let script = Command::new(&path).args(["completions", shell]).output()?;
-            ensure!(script.status.success(), "{program} wrote no completions for {shell}");
-            let folder = parts.join(shell);
-            std::fs::create_dir_all(&folder)?;
-            std::fs::write(folder.join(program), script.stdout)?;
+    Parts::new(programs, &Inventory::read(root)?)?.build_package(root, package)
+}
+
+/// The generated files of the package and of the tarball: stripped programs, manual pages, completions and notices.
+pub(crate) struct Parts {
+    /// The folder that cargo-deb takes for cargo's target folder.
+    target: TempDir,
+}
+
+impl Parts {
+    /// Where the assets in `node/Cargo.toml` expect the files in the target folder.
+    const FOLDER: &str = "release/package";
+
+    pub(crate) fn new(programs: &Path, inventory: &Inventory) -> anyhow::Result<Self> {
+        let target = tempfile::tempdir()?;
+        let parts = target.path().join(Self::FOLDER);
+        inventory.write_notices(&parts.join("licenses"))?;
+        for program in PROGRAMS {
+            let path = parts.join(program);
+            std::fs::copy(programs.join(program), &path).with_context(|| format!("there is no built {program}"))?;
+            command::run(
+                Command::new("strip")
+                    .arg("--remove-section=.comment")
+                    .arg("--strip-all")
+                    .arg(&path),
+            )?;
+            let done = command::succeeds(Command::new(&path).args(["man", "--dir"]).arg(parts.join("man")))?;
+            ensure!(done, "{program} wrote no manual pages");
+            for shell in ["bash", "zsh", "fish"] {
+                let script = Command::new(&path).args(["completions", shell]).output()?;
+                ensure!(script.status.success(), "{program} wrote no completions for {shell}");
+                let folder = parts.join(shell);
+                std::fs::create_dir_all(&folder)?;
+                std::fs::write(folder.join(program), script.stdout)?;
+            }
         }
+        let mut gzip = Command::new("gzip");
+        gzip.args(["--best", "--no-name", "--recursive"]).arg(parts.join("man"));
+        ensure!(command::succeeds(&mut gzip)?, "the manual pages cannot be compressed");
+        Ok(Self { target })
     }
-    let mut gzip = Command::new("gzip");
-    gzip.args(["--best", "--no-name", "--recursive"]).arg(parts.join("man"));
-    ensure!(command::succeeds(&mut gzip)?, "the manual pages cannot be compressed");
-    // Run it directly, because cargo would look for it only on the `PATH`.
-    let mut deb = Command::new(cargo_deb);
-    deb.current_dir(root)
-        .args([
-            "deb",
-            "--no-build",
-            "--strip",
-            "--fast",
-            "--compress-system",
-            "--package",
-            "quipu-node",
-            "--output",
-        ])
-        .arg(package);
-    println!("$ {}", command::display(&deb));
-    ensure!(command::succeeds(&mut deb)?, "cargo-deb failed; see above");
-    Ok(())
+
+    pub(crate) fn folder(&self) -> PathBuf {
+        self.target.path().join(Self::FOLDER)
+    }
+
+    /// Writes the Debian package to the file `package`.
+    pub(crate) fn build_package(&self, root: &Path, package: &Path) -> anyhow::Result<()> {
+        let cargo_deb = setup::downloads::cargo_deb(&setup::target_directory(root)?)
+            .context("cargo-deb is missing: run `cargo install --locked cargo-deb`")?;
+        // Run it directly, because cargo would look for it only on the `PATH`.
+        let mut deb = Command::new(cargo_deb);
+        deb.current_dir(root)
+            .env("CARGO_TARGET_DIR", self.target.path())
+            .args([
+                "deb",
+                "--no-build",
+                "--no-strip",
+                "--fast",
+                "--compress-system",
+                "--package",
+                "quipu-node",
+                "--output",
+            ])
+            .arg(package);
+        println!("$ {}", command::display(&deb));
+        ensure!(command::succeeds(&mut deb)?, "cargo-deb failed; see above");
+        Ok(())
+    }
 }
 
 /// Builds the package and installs it in a chroot, runs a single node and the compose file's network, and removes it.
@@ -100,6 +131,15 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     for name in UNITS {
         check_unit(root, name, programs)?;
     }
+    let folder = tempfile::tempdir()?;
+    let package = folder.path().join("quipu.deb");
+    build(root, programs, &package)?;
+    test_install(root, &package, create_chroot()?.path())?;
+    Ok(Outcome::Passed)
+}
+
+/// Creates a minimal Debian, which has no compiler, in a temporary folder.
+pub(crate) fn create_chroot() -> anyhow::Result<TempDir> {
     let folder = tempfile::Builder::new().prefix("quipu-package-").tempdir()?;
     let chroot = folder.path();
     let made = command::succeeds(
@@ -108,7 +148,12 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
             .arg(chroot),
     )?;
     ensure!(made, "cannot create the chroot; see above");
-    build(root, programs, &chroot.join("quipu.deb"))?;
+    Ok(folder)
+}
+
+/// Installs `package` in the chroot, uses it, and removes it.
+pub(crate) fn test_install(root: &Path, package: &Path, chroot: &Path) -> anyhow::Result<()> {
+    std::fs::copy(package, chroot.join("quipu.deb"))?;
     std::fs::copy(root.join(COMPOSE), chroot.join("compose.yaml"))?;
     std::fs::copy(root.join(demo::PACKAGES), chroot.join("records.ndjson"))?;
     std::fs::write(chroot.join("test_install.sh"), TEST_INSTALL)?;
@@ -126,7 +171,7 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         command::succeeds(&mut script)?,
         "the test of the installed package failed; see above"
     );
-    Ok(Outcome::Passed)
+    Ok(())
 }
 
 /// Returns a loopback address derived from the process id, so that concurrent runs do not collide.

@@ -3,6 +3,7 @@
 //! Debian packages are installed only if we run as root. Everything else goes into cargo's target folder, or into the
 //! `node_modules` of our own npm packages. Nothing is installed before it has been announced.
 
+mod conda;
 pub(crate) mod downloads;
 pub(crate) mod javascript;
 mod libclang;
@@ -37,6 +38,12 @@ pub(crate) enum Purpose {
     Package,
     /// The tests of both tiers.
     Tests,
+    /// The same, and the programs that the full tier's tests and linters expect on the `PATH`.
+    FullTier,
+    /// Packing built programs, the clients and the chart for a release.
+    Dist,
+    /// Validating a release's software bill of materials.
+    Sbom,
     /// Running Spark, which only the full tier and `cargo xtask spark` do.
     Spark,
     /// Signing with a PKCS#11 token, which only the full tier does.
@@ -48,14 +55,21 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
+    pub(crate) fn tier(full: bool) -> Self {
+        if full { Self::FullTier } else { Self::Tests }
+    }
+
     fn needs(self) -> Vec<&'static Need> {
         let lists: &[&[Need]] = match self {
             Self::Build => &[needs::BUILD],
             Self::Package => &[needs::BUILD, needs::PACKAGE],
             Self::Tests => &[needs::BUILD, needs::TESTS],
+            Self::FullTier => &[needs::BUILD, needs::TESTS, needs::FULL_TIER],
+            Self::Dist => &[needs::DIST],
+            Self::Sbom => &[needs::SBOM],
             Self::Spark => &[needs::SPARK],
             Self::Pkcs11 => &[needs::PKCS11],
-            Self::Etcd => &[needs::ETCD],
+            Self::Etcd => &[&[needs::ETCD]],
             Self::Semver => &[needs::SEMVER],
         };
         lists.iter().copied().flatten().collect()
@@ -66,8 +80,8 @@ impl Purpose {
 const PAUSES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(20)];
 
 /// `cargo xtask setup`.
-pub(crate) fn run(root: &Path, check: bool) -> anyhow::Result<()> {
-    let environment = prepare(root, Purpose::Tests, check)?;
+pub(crate) fn run(root: &Path, check: bool, full: bool) -> anyhow::Result<()> {
+    let environment = prepare(root, Purpose::tier(full), check)?;
     println!("\n`cargo xtask` sets these variables itself. To run cargo directly:");
     for (name, value) in environment {
         println!("    export {name}='{value}'");
@@ -110,18 +124,22 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
     }
     let mut environment = libclang::environment(&target);
     let mut path = vec![unity::install(&target)?];
-    if purpose == Purpose::Tests {
+    let is_for_tests = matches!(purpose, Purpose::Tests | Purpose::FullTier);
+    if is_for_tests || purpose == Purpose::Dist {
         environment.extend(python::environment(&target));
         path.extend(interpreters(&target));
-        let servers = [downloads::nginx(&target), downloads::seaweedfs(&target)];
-        let servers = servers.iter().flatten().filter(|program| program.is_absolute());
-        path.extend(servers.filter_map(|program| program.parent().map(Path::to_owned)));
+        let mut programs = vec![downloads::nginx(&target), downloads::seaweedfs(&target)];
+        if purpose != Purpose::Tests {
+            programs.extend(conda::installed(&target).map(Some).chain([downloads::etcd(&target)]));
+        }
+        let programs = programs.iter().flatten().filter(|program| program.is_absolute());
+        path.extend(programs.filter_map(|program| program.parent().map(Path::to_owned)));
         // A folder that the test kit finds by itself may be /usr/bin, which must not move to the front.
         path.extend(downloads::postgresql(&target).filter(|folder| folder.starts_with(&target)));
     }
     environment.push(path_with(&path));
     environment.extend(huge_pages());
-    if purpose == Purpose::Tests && !check {
+    if is_for_tests && !check {
         javascript::compile_client(root, &environment);
     }
     Ok(environment)
@@ -304,7 +322,9 @@ mod tests {
     #[test]
     fn every_need_says_why_and_what_to_do() {
         for need in [
-            Purpose::Tests,
+            Purpose::FullTier,
+            Purpose::Dist,
+            Purpose::Sbom,
             Purpose::Package,
             Purpose::Spark,
             Purpose::Etcd,

@@ -20,6 +20,8 @@ pub(super) struct Shell {
     shell: std::cell::RefCell<(Child, ChildStdin)>,
     /// Holds the output files. It is outside the working folder, which must look empty.
     scratch: tempfile::TempDir,
+    /// The path of `scratch` as the shell sees it, which differs in a chroot.
+    scratch_in_shell: PathBuf,
 }
 
 impl Shell {
@@ -61,25 +63,41 @@ impl Shell {
             std::os::unix::fs::symlink(server.client("psql").get_program(), scratch.path().join("psql"))?;
             bash.envs(server.environment()).env("DATABASE_URL", server.url());
         }
+        Self::start(bash, scratch.path().to_owned(), scratch)
+    }
+
+    /// Starts a shell in `/folder` of `chroot`, with `/folder/bin` on its `PATH`. It has a PID namespace of its own, so
+    /// its nodes and its mount of `/proc` end with it.
+    pub(super) fn in_chroot(chroot: &Path, folder: &str) -> anyhow::Result<Self> {
+        let scratch = tempfile::tempdir_in(chroot)?;
+        let mut bash = Command::new("unshare");
+        bash.args(["--pid", "--kill-child", "--mount-proc", "--root"])
+            .arg(chroot);
+        bash.args([&format!("--wd=/{folder}"), "bash", "--noprofile", "--norc"]);
+        bash.env_clear()
+            .env("PATH", format!("/{folder}/bin:/usr/bin:/bin"))
+            .env("LC_ALL", "C.UTF-8");
+        Self::start(bash, Path::new("/").join(scratch.path().strip_prefix(chroot)?), scratch)
+    }
+
+    fn start(mut bash: Command, scratch_in_shell: PathBuf, scratch: tempfile::TempDir) -> anyhow::Result<Self> {
         bash.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut shell = bash.spawn().context("cannot start `bash`")?;
         let input = shell.stdin.take().context("standard input is not piped")?;
         Ok(Shell {
             shell: (shell, input).into(),
             scratch,
+            scratch_in_shell,
         })
     }
 
     /// Runs a command, and returns its exit code and its combined output.
     pub(super) fn run(&self, command: &str) -> anyhow::Result<(i32, String)> {
-        let scratch_file = |name: &str| -> PathBuf { self.scratch.path().join(name) };
-        let (output, exit, written) = (scratch_file("output"), scratch_file("exit"), scratch_file("written"));
+        let [output, exit] = ["output", "exit"].map(|name| self.scratch.path().join(name));
         let mut shell = self.shell.borrow_mut();
         let line = format!(
-            "{{ {command}\n}} </dev/null >'{}' 2>&1; echo $? >'{w}'; mv '{w}' '{}'\n",
-            output.display(),
-            exit.display(),
-            w = written.display(),
+            "{{ {command}\n}} </dev/null >'{0}/output' 2>&1; echo $? >'{0}/written'; mv '{0}/written' '{0}/exit'\n",
+            self.scratch_in_shell.display(),
         );
         shell.1.write_all(line.as_bytes()).context("the shell exited")?;
         let start = Instant::now();

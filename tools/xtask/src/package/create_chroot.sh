@@ -25,7 +25,7 @@ dpkg --listfiles $packages | sort -u | while read -r file; do
     if [ -e "$file" ] || [ -L "$file" ]; then echo "$file"; fi
 done | tar --create --no-recursion --files-from - 2>/dev/null | tar --extract --keep-directory-symlink
 
-mkdir -p var/lib/dpkg/info var/lib/dpkg/updates dev tmp
+mkdir -p var/lib/dpkg/info var/lib/dpkg/updates dev proc tmp
 cp /var/lib/dpkg/info/format var/lib/dpkg/info/
 for package in $packages; do cp "/var/lib/dpkg/info/$package".* var/lib/dpkg/info/; done
 # shellcheck disable=SC2086

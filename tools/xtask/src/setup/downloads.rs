@@ -16,6 +16,7 @@ const CARGO_SEMVER_CHECKS: &str = "cargo-semver-checks@0.51.0";
 /// Version 4.18 works too, but stalls writes until 15 seconds after its start.
 const SEAWEEDFS: &str = "seaweedfs=4.09";
 const OPENSSH: &str = "openssh=10.5p1";
+const CYCLONEDX: &str = "cyclonedx-python-lib[json-validation]==11.12.0";
 
 /// `cargo deb`, which makes the package.
 pub(crate) fn cargo_deb(target: &Path) -> Option<PathBuf> {
@@ -108,8 +109,17 @@ pub(super) fn install_openssh(target: &Path) {
     from_conda_forge(OPENSSH, &target.join("openssh"));
 }
 
+/// The folder with the Python library that validates a software bill of materials.
+pub(crate) fn cyclonedx_folder(target: &Path) -> PathBuf {
+    target.join("cyclonedx")
+}
+
+pub(super) fn install_cyclonedx(target: &Path) {
+    super::pip_install(&cyclonedx_folder(target), &[CYCLONEDX]);
+}
+
 /// Installs a package into `folder` if micromamba is on the `PATH`. Returns whether it succeeded.
-fn from_conda_forge(package: &str, folder: &Path) -> bool {
+pub(super) fn from_conda_forge(package: &str, folder: &Path) -> bool {
     let mut conda = Command::new("micromamba");
     conda.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
     conda.arg(folder).arg(package);

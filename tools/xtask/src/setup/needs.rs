@@ -5,13 +5,14 @@ use std::process::Command;
 
 use quipu_testkit::SshAgent;
 
-use super::{downloads, javascript, libclang, python, spark};
+use super::{conda, downloads, javascript, libclang, python, spark};
 use crate::command;
 
 /// Installs something without root. Its argument is the target folder.
 type Install = fn(&Path);
 
 /// A program or library that something needs.
+#[derive(Clone, Copy)]
 pub(super) struct Need {
     pub(super) name: &'static str,
     pub(super) why: &'static str,
@@ -27,7 +28,24 @@ pub(super) struct Need {
     pub(super) optional: bool,
 }
 
+const WITH_NPM: &str = "with `npm ci` into the checkout";
 const FROM_PYPI: &str = "from PyPI into the target folder";
+const FROM_CONDA_FORGE: &str = "from conda-forge into the target folder, if micromamba is installed";
+
+/// An optional need that a [`conda::Tool`] meets. This is a macro because function pointers cannot capture the tool.
+macro_rules! conda_forge {
+    ($tool:expr, $why:literal) => {
+        Need {
+            name: $tool.program,
+            why: $why,
+            advice: "put it or micromamba on the PATH",
+            find: |target| location($tool.find(target)),
+            package: None,
+            install: Some((FROM_CONDA_FORGE, |target| $tool.install(target))),
+            optional: true,
+        }
+    };
+}
 
 pub(super) const BUILD: &[Need] = &[
     Need {
@@ -51,20 +69,43 @@ pub(super) const BUILD: &[Need] = &[
     },
 ];
 
-pub(super) const PACKAGE: &[Need] = &[
-    debian("dpkg-dev", "finds the libraries that the package depends on", |_| {
-        version("dpkg-shlibdeps", &["--version"])
-    }),
-    Need {
-        name: "cargo-deb",
-        why: "makes the Debian package",
-        advice: "cargo install --locked cargo-deb",
-        find: |target| location(downloads::cargo_deb(target)),
-        package: None,
-        install: Some(("from source into the target folder", downloads::install_cargo_deb)),
-        optional: true,
-    },
-];
+const DPKG_DEV: Need = debian("dpkg-dev", "finds the libraries that the package depends on", |_| {
+    version("dpkg-shlibdeps", &["--version"])
+});
+
+const CARGO_DEB: Need = Need {
+    name: "cargo-deb",
+    why: "makes the Debian package",
+    advice: "cargo install --locked cargo-deb",
+    find: |target| location(downloads::cargo_deb(target)),
+    package: None,
+    install: Some(("from source into the target folder", downloads::install_cargo_deb)),
+    optional: true,
+};
+
+const PYTHON_PACKAGES: Need = Need {
+    name: "Python packages",
+    why: "the Python client and its build, the independent verifier, API fuzzing, SQL and the linters need them",
+    advice: "install Python 3.11 or later, with pip",
+    find: python::describe,
+    package: Some("python3-pip"),
+    install: Some((FROM_PYPI, python::install)),
+    optional: true,
+};
+
+const NODE: Need = Need {
+    name: "Node.js",
+    why: "runs the TypeScript client and the explorer's tests",
+    advice: "install Node.js 20 or later, with npm",
+    find: javascript::node,
+    package: None,
+    install: Some((FROM_PYPI, javascript::install_node)),
+    optional: true,
+};
+
+const HELM: Need = conda_forge!(conda::HELM, "packages and renders the chart");
+
+pub(super) const PACKAGE: &[Need] = &[DPKG_DEV, CARGO_DEB];
 
 pub(super) const TESTS: &[Need] = &[
     Need {
@@ -101,31 +142,17 @@ pub(super) const TESTS: &[Need] = &[
     debian("systemd", "checks the package's unit file", |_| {
         version("systemd-analyze", &["--version"])
     }),
-    Need {
-        name: "Python packages",
-        why: "the Python client and its build, the independent verifier, API fuzzing, SQL and the linters need them",
-        advice: "install Python 3.11 or later, with pip",
-        find: python::describe,
-        package: Some("python3-pip"),
-        install: Some((FROM_PYPI, python::install)),
-        optional: true,
-    },
-    Need {
-        name: "Node.js",
-        why: "runs the TypeScript client and the explorer's tests",
-        advice: "install Node.js 20 or later, with npm",
-        find: javascript::node,
-        package: None,
-        install: Some((FROM_PYPI, javascript::install_node)),
-        optional: true,
-    },
+    PYTHON_PACKAGES,
+    NODE,
     Need {
         name: "npm packages",
         why: "the TypeScript client, the explorer's tests and the JavaScript linters need them",
         advice: "run `npm ci` in tools/clients/typescript, tools/tests/explorer and tools/lint",
-        find: javascript::packages,
+        find: |_| javascript::packages(javascript::PACKAGES),
         package: None,
-        install: Some(("with `npm ci` into the checkout", javascript::install_packages)),
+        install: Some((WITH_NPM, |target| {
+            javascript::install_packages(javascript::PACKAGES, target)
+        })),
         optional: true,
     },
     Need {
@@ -206,13 +233,70 @@ pub(super) const TESTS: &[Need] = &[
         advice: "put micromamba on the PATH, or the `weed` of SeaweedFS 4.09",
         find: |target| location(downloads::seaweedfs(target)),
         package: None,
-        install: Some((
-            "from conda-forge into the target folder, if micromamba is installed",
-            downloads::install_seaweedfs,
-        )),
+        install: Some((FROM_CONDA_FORGE, downloads::install_seaweedfs)),
         optional: true,
     },
 ];
+
+pub(super) const FULL_TIER: &[Need] = &[
+    HELM,
+    conda_forge!(conda::KUBE_APISERVER, "validates the chart's objects"),
+    conda_forge!(conda::KUBECTL, "sends those objects to kube-apiserver"),
+    Need {
+        why: "stores the objects of kube-apiserver",
+        optional: true,
+        ..ETCD
+    },
+    conda_forge!(conda::GO, "runs and lints the Go example"),
+    conda_forge!(conda::ACTIONLINT, "lints the GitHub workflows"),
+    conda_forge!(conda::SHELLCHECK, "lints the curl example and the workflows' commands"),
+    Need {
+        name: "JDK",
+        advice: "put the java and javac of a JDK 17 or later on the PATH",
+        ..debian("default-jdk-headless", "runs the Java example", |_| {
+            version("javac", &["--release", "17", "--version"])
+        })
+    },
+    debian("checkstyle", "lints the Java example", |_| {
+        location(quipu_testkit::find_program("checkstyle"))
+    }),
+    Need {
+        name: "oidc-provider",
+        why: "is the identity provider in a test of the gateway",
+        advice: "run `npm ci` in tools/tests/oidc",
+        find: |_| javascript::packages(javascript::FULL_TIER_PACKAGES),
+        package: None,
+        install: Some((WITH_NPM, |target| {
+            javascript::install_packages(javascript::FULL_TIER_PACKAGES, target)
+        })),
+        optional: true,
+    },
+];
+
+pub(super) const DIST: &[Need] = &[
+    required(DPKG_DEV),
+    required(CARGO_DEB),
+    required(PYTHON_PACKAGES),
+    required(NODE),
+    required(HELM),
+];
+
+pub(super) const SBOM: &[Need] = &[Need {
+    name: "CycloneDX",
+    why: "validates the software bill of materials",
+    advice: "check that pip can reach PyPI",
+    find: |target| {
+        location(
+            downloads::cyclonedx_folder(target)
+                .join("cyclonedx")
+                .canonicalize()
+                .ok(),
+        )
+    },
+    package: None,
+    install: Some((FROM_PYPI, downloads::install_cyclonedx)),
+    optional: false,
+}];
 
 pub(super) const SPARK: &[Need] = &[
     Need {
@@ -251,10 +335,7 @@ pub(super) const PKCS11: &[Need] = &[
         advice: "put micromamba on the PATH",
         find: |target| location(target.join(SshAgent::PKCS11_AGENT).canonicalize().ok()),
         package: None,
-        install: Some((
-            "from conda-forge into the target folder, if micromamba is installed",
-            downloads::install_openssh,
-        )),
+        install: Some((FROM_CONDA_FORGE, downloads::install_openssh)),
         optional: false,
     },
     Need {
@@ -274,7 +355,7 @@ pub(super) const PKCS11: &[Need] = &[
     },
 ];
 
-pub(super) const ETCD: &[Need] = &[Need {
+pub(super) const ETCD: Need = Need {
     name: "etcd",
     why: "is what a benchmark compares Quipu with",
     advice: "put etcd 3.4 or later on the PATH",
@@ -285,7 +366,7 @@ pub(super) const ETCD: &[Need] = &[Need {
         downloads::install_etcd,
     )),
     optional: false,
-}];
+};
 
 pub(super) const SEMVER: &[Need] = &[Need {
     name: "cargo-semver-checks",
@@ -299,6 +380,13 @@ pub(super) const SEMVER: &[Need] = &[Need {
     )),
     optional: true,
 }];
+
+const fn required(need: Need) -> Need {
+    Need {
+        optional: false,
+        ..need
+    }
+}
 
 /// An optional need that only a system package provides.
 const fn debian(package: &'static str, why: &'static str, find: fn(&Path) -> Option<String>) -> Need {

@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use super::Environment;
 use crate::command;
 
-const PACKAGES: [&str; 7] = [
+const PACKAGES: [&str; 8] = [
     "blake3==1.0.12",
     "cryptography==48.0.0",
+    "greenlet==3.5.6",
     "schemathesis==4.32.5",
     "ruff==0.17.8",
     "mypy==2.5.0",
@@ -21,7 +22,7 @@ const PACKAGES: [&str; 7] = [
 /// search.
 const PROBE: &str = "import sys; sys.path.extend(sys.argv[1:])
 import tomllib, cryptography, blake3, importlib.util as known
-others = ['schemathesis', 'ruff', 'mypy', 'hatchling', 'duckdb']
+others = ['greenlet', 'schemathesis', 'ruff', 'mypy', 'hatchling', 'duckdb']
 print(blake3.__file__ if all(map(known.find_spec, others)) else sys.exit(1))";
 
 /// Returns the location of the packages, for display.
