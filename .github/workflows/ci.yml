@@ -1,0 +1,48 @@
+# Runs the quick test tier. `cargo xtask` installs the tools that are not named here.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+env:
+  CARGO_INCREMENTAL: 0
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      # The tests use Debian's packages, and need root for mounts and network namespaces.
+      image: rust:1.95-bookworm
+      options: --init --privileged --shm-size=2g
+    defaults:
+      run:
+        working-directory: quipu
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          path: quipu # Git refuses the workspace itself, which belongs to another user than the container's.
+          fetch-depth: 0 # The compatibility tests use earlier commits.
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - uses: taiki-e/install-action@v2
+        with:
+          tool: cargo-nextest
+      - uses: actions/cache@v5
+        with:
+          path: |
+            /usr/local/cargo/registry
+            quipu/target
+          key: test-${{ hashFiles('quipu/Cargo.*', 'quipu/.cargo/*', 'quipu/.github/**', 'quipu/tools/xtask/src/setup/*') }}
+      - run: cargo xtask test
