@@ -36,6 +36,8 @@ pub(crate) mod problem;
 pub(crate) mod rate_limit;
 pub mod routes;
 mod rule_lists;
+#[doc(hidden)]
+pub mod shared;
 mod stall;
 mod step;
 mod subscriptions;

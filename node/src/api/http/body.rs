@@ -20,7 +20,7 @@ const TIME_PER_BYTE: Duration = Duration::from_millis(1);
 
 /// The media type of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BodyFormat {
+pub enum BodyFormat {
     /// `application/json`.
     Json,
     /// `application/octet-stream`.
@@ -28,7 +28,7 @@ pub(super) enum BodyFormat {
 }
 
 /// Parses the `Content-Type` header, and rejects unsupported types.
-pub(super) fn body_format(headers: &HeaderMap) -> Result<BodyFormat, Problem> {
+pub fn body_format(headers: &HeaderMap) -> Result<BodyFormat, Problem> {
     let content_type = headers
         .get(header::CONTENT_TYPE)
         .map(|kind| kind.to_str().unwrap_or("?"));
@@ -48,7 +48,7 @@ pub(super) fn body_format(headers: &HeaderMap) -> Result<BodyFormat, Problem> {
 
 /// Reads a body of at most `max_bytes` bytes. The reservation `memory` grows as bytes arrive, so a slow sender holds
 /// little.
-pub(super) async fn read(body: Body, max_bytes: usize, memory: &mut MemoryReservation) -> Result<Vec<u8>, Problem> {
+pub async fn read(body: Body, max_bytes: usize, memory: &mut MemoryReservation) -> Result<Vec<u8>, Problem> {
     read_with(body, max_bytes, |bytes| memory.resize(bytes)).await
 }
 

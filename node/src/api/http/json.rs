@@ -17,7 +17,7 @@ use utoipa::ToSchema;
 /// An unsigned integer, as a decimal string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ToSchema)]
 #[schema(value_type = String, pattern = "^[0-9]+$", example = "42")]
-pub(super) struct Number(u64);
+pub struct Number(u64);
 
 /// An amount of an asset, as a decimal string with all of the asset's decimal places.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -27,7 +27,7 @@ pub(super) struct Decimal(String);
 /// A hash, id or public key: 32 bytes as 64 hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ToSchema)]
 #[schema(value_type = String, pattern = "^[0-9a-f]{64}$")]
-pub(super) struct Digest([u8; 32]);
+pub struct Digest([u8; 32]);
 
 /// Bytes: a string if they are valid UTF-8, otherwise an object with their hex encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

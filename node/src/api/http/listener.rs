@@ -60,7 +60,17 @@ pub(crate) struct ListenerContext {
 }
 
 /// Accepts and serves connections until `stop` changes. Each connection holds a clone of `stop` until its task ends.
-pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, mut stop: watch::Receiver<bool>) {
+pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, stop: watch::Receiver<bool>) {
+    serve_and_drain(listener, context, stop, DRAIN_TIMEOUT).await;
+}
+
+/// Like [`serve`], but shutdown waits up to `drain` for responses in progress.
+pub(super) async fn serve_and_drain(
+    listener: TcpListener,
+    context: ListenerContext,
+    mut stop: watch::Receiver<bool>,
+    drain: Duration,
+) {
     let context = Arc::new(context);
     let connections = GracefulShutdown::new();
     // Dropping the set aborts the connections that outlast the drain.
@@ -93,7 +103,7 @@ pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, mut s
         }
     }
     drop(listener);
-    let _timed_out = timeout(DRAIN_TIMEOUT, connections.shutdown()).await;
+    let _timed_out = timeout(drain, connections.shutdown()).await;
 }
 
 /// Signals `stop`, and shuts `runtime` down once all receivers of `stop` are dropped. It does not wait for that.

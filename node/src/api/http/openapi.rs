@@ -102,7 +102,7 @@ impl Modify for SecurityAndErrors {
 }
 
 /// Generates the API description.
-pub(super) fn document() -> Document {
+pub fn document() -> Document {
     let mut document = ApiDoc::openapi();
     // A literal path hides the template that matches it, so the namespace `try` needs an operation of its own.
     let paths = &mut document.paths.paths;

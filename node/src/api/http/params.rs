@@ -21,12 +21,12 @@ use super::problem::Problem;
 const DEFAULT_PAGE_SIZE: u32 = 100;
 
 /// The percent-decoded path segments and query parameters of a request.
-pub(super) struct Params {
+pub struct Params {
     uri: Uri,
     path: Vec<Vec<u8>>,
     query: Vec<(String, Vec<u8>)>,
     /// Whether the `Accept` header asks for raw bytes instead of JSON.
-    pub(super) raw: bool,
+    pub raw: bool,
 }
 
 impl<S: Sync> FromRequestParts<S> for Params {
@@ -93,7 +93,7 @@ fn missing(label: &str) -> Problem {
 
 impl Params {
     /// Returns the path segment at index `index`. `label` names it in error messages.
-    pub(super) fn segment(&self, index: usize, label: &str) -> Result<&[u8], Problem> {
+    pub fn segment(&self, index: usize, label: &str) -> Result<&[u8], Problem> {
         let name = self.path.get(index).filter(|name| !name.is_empty());
         name.map(Vec::as_slice).ok_or_else(|| missing(label))
     }
@@ -104,7 +104,7 @@ impl Params {
     }
 
     /// Parses the path segment at index `index` as a namespace.
-    pub(super) fn namespace(&self, index: usize) -> Result<Namespace, Problem> {
+    pub fn namespace(&self, index: usize) -> Result<Namespace, Problem> {
         namespace(self.segment(index, "namespace")?)
     }
 
@@ -113,13 +113,13 @@ impl Params {
         decode_dotted(self.uri.path().split('/').skip(1).nth(index), label)
     }
 
-    /// Returns the key, which is all that follows the third segment; see [`decode_dotted`].
-    pub(super) fn dotted_key(&self) -> Result<Vec<u8>, Problem> {
+    /// Returns the key, which is all that follows the third segment; see `decode_dotted`.
+    pub fn dotted_key(&self) -> Result<Vec<u8>, Problem> {
         decode_dotted(self.uri.path().splitn(5, '/').nth(4), "key")
     }
 
-    /// Parses [`Self::dotted_segment`] as a namespace.
-    pub(super) fn dotted_namespace(&self, index: usize) -> Result<Namespace, Problem> {
+    /// Parses `dotted_segment` as a namespace.
+    pub fn dotted_namespace(&self, index: usize) -> Result<Namespace, Problem> {
         namespace(&self.dotted_segment(index, "namespace")?)
     }
 
@@ -129,7 +129,7 @@ impl Params {
     }
 
     /// Removes a query parameter and returns its value.
-    pub(super) fn take_bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, Problem> {
+    pub fn take_bytes(&mut self, name: &str) -> Result<Option<Vec<u8>>, Problem> {
         let Some(index) = self.query.iter().position(|(given, _)| given == name) else {
             return Ok(None);
         };
@@ -141,12 +141,12 @@ impl Params {
     }
 
     /// Removes and parses a query parameter.
-    pub(super) fn take_parsed<T: FromStr<Err: Display>>(&mut self, name: &str) -> Result<Option<T>, Problem> {
+    pub fn take_parsed<T: FromStr<Err: Display>>(&mut self, name: &str) -> Result<Option<T>, Problem> {
         self.take_bytes(name)?.map(|value| parse_text(&value, name)).transpose()
     }
 
     /// Removes a query parameter whose value must be one of `choices`.
-    pub(super) fn take_choice<T: Copy>(&mut self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Problem> {
+    pub fn take_choice<T: Copy>(&mut self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Problem> {
         let Some(value) = self.take_bytes(name)? else {
             return Ok(None);
         };
@@ -158,7 +158,7 @@ impl Params {
     }
 
     /// Removes and validates the `limit` parameter.
-    pub(super) fn take_limit(&mut self) -> Result<u32, Problem> {
+    pub fn take_limit(&mut self) -> Result<u32, Problem> {
         let limit = self.take_parsed("limit")?.unwrap_or(DEFAULT_PAGE_SIZE);
         if (1..=MAX_PAGE_ENTRIES).contains(&limit) {
             return Ok(limit);
@@ -167,7 +167,7 @@ impl Params {
     }
 
     /// Removes and parses the `consistency` parameter.
-    pub(super) fn take_consistency(&mut self) -> Result<Consistency, Problem> {
+    pub fn take_consistency(&mut self) -> Result<Consistency, Problem> {
         let choices = [
             ("linearizable", Consistency::Linearizable),
             ("local", Consistency::Local),
@@ -176,7 +176,7 @@ impl Params {
     }
 
     /// Fails if a query parameter has not been consumed.
-    pub(super) fn reject_unknown(&self) -> Result<(), Problem> {
+    pub fn reject_unknown(&self) -> Result<(), Problem> {
         match self.query.first() {
             None => Ok(()),
             Some((name, _)) => Err(Problem::invalid(format!("this route has no parameter '{name}'"))),

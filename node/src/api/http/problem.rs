@@ -14,7 +14,7 @@ use super::json::{Digest, Number};
 
 /// An error response (RFC 9457).
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct Problem {
+pub struct Problem {
     /// The problem type: `urn:quipu:problem:CODE`.
     #[serde(rename = "type")]
     #[schema(value_type = String)]
@@ -42,7 +42,7 @@ pub(crate) struct Problem {
 }
 
 /// The code, status, title and hint of a problem type.
-pub(crate) type ProblemType = (&'static str, StatusCode, &'static str, &'static str);
+pub type ProblemType = (&'static str, StatusCode, &'static str, &'static str);
 
 const SIGN_AGAIN_HINT: &str = "correct the transaction and sign it again";
 
@@ -72,13 +72,15 @@ pub(super) const WRONG_HOST: ProblemType = (
     "use the node's IP address; the HTTP API also accepts the names under `hosts` in [http] of its \
          configuration",
 );
-pub(super) const NO_ROUTE: ProblemType = (
+/// No route has this path.
+pub const NO_ROUTE: ProblemType = (
     "no_route",
     StatusCode::NOT_FOUND,
     "The route does not exist",
     "see /openapi.json for the available routes",
 );
-pub(super) const NOT_FOUND: ProblemType = (
+/// The requested item does not exist.
+pub const NOT_FOUND: ProblemType = (
     "not_found",
     StatusCode::NOT_FOUND,
     "Not found",
@@ -108,7 +110,8 @@ const NOT_ROUTED: ProblemType = (
     "The key does not begin with its bucket",
     "the namespace is sharded: put the key's bucket before it as two bytes, as the client libraries do",
 );
-pub(super) const WRONG_METHOD: ProblemType = (
+/// The route does not have this method.
+pub const WRONG_METHOD: ProblemType = (
     "wrong_method",
     StatusCode::METHOD_NOT_ALLOWED,
     "The method is not allowed for this path",
@@ -126,13 +129,15 @@ pub(super) const NOT_CERTIFIED: ProblemType = (
     "Not certified yet",
     "retry in a moment, when a majority of the voters has signed the block",
 );
-pub(crate) const TOO_LARGE: ProblemType = (
+/// The body or the transaction exceeds a limit.
+pub const TOO_LARGE: ProblemType = (
     "too_large",
     StatusCode::PAYLOAD_TOO_LARGE,
     "The request is too large",
     "send a smaller request",
 );
-pub(super) const WRONG_MEDIA_TYPE: ProblemType = (
+/// The route does not take this `Content-Type`.
+pub const WRONG_MEDIA_TYPE: ProblemType = (
     "wrong_media_type",
     StatusCode::UNSUPPORTED_MEDIA_TYPE,
     "The content type is not supported",
@@ -207,7 +212,8 @@ const STORE_ERROR: ProblemType = (
 );
 
 impl Problem {
-    pub(crate) fn new((code, status, title, hint): ProblemType, detail: impl Into<String>) -> Self {
+    /// A problem of the given type. `detail` says what went wrong with this request.
+    pub fn new((code, status, title, hint): ProblemType, detail: impl Into<String>) -> Self {
         Self {
             kind: format!("urn:quipu:problem:{code}").into(),
             title,
@@ -221,19 +227,24 @@ impl Problem {
         }
     }
 
+    /// The HTTP status code.
+    pub const fn status(&self) -> u16 {
+        self.status
+    }
+
     /// A 400 `invalid_request` problem.
-    pub(super) fn invalid(detail: impl Into<String>) -> Self {
+    pub fn invalid(detail: impl Into<String>) -> Self {
         Self::new(INVALID_REQUEST, detail)
     }
 
     /// Tells the client to retry after `ms` milliseconds.
-    pub(super) fn with_retry_after(mut self, ms: u64) -> Self {
+    pub fn with_retry_after(mut self, ms: u64) -> Self {
         self.retry_after_ms = Some(ms);
         self
     }
 
     /// Names the intent that has locked the key which was not found.
-    pub(super) fn with_lock_holder(mut self, holder: Option<IntentId>) -> Self {
+    pub fn with_lock_holder(mut self, holder: Option<IntentId>) -> Self {
         self.in_doubt = holder.map(|id| Box::new(id.into()));
         self
     }

@@ -82,7 +82,7 @@ pub(super) struct ConnectionPermit {
 
 /// Memory for a request and its response, reserved from a client's quota until it is dropped. Routes build every
 /// response that can be large through this type.
-pub(super) struct MemoryReservation {
+pub struct MemoryReservation {
     limits: Arc<ClientLimits>,
     client: ClientAddr,
     /// The reserved bytes; 0 while the body is small.
@@ -152,7 +152,7 @@ impl ClientLimits {
         }))
     }
 
-    fn new_reservation(self: &Arc<Self>, client: ClientAddr) -> MemoryReservation {
+    pub(super) fn new_reservation(self: &Arc<Self>, client: ClientAddr) -> MemoryReservation {
         MemoryReservation {
             limits: Arc::clone(self),
             client,
@@ -239,7 +239,7 @@ impl<S: Sync> FromRequestParts<S> for ClientAddr {
 
 impl MemoryReservation {
     /// Resizes the reservation to `bytes`. If the quota does not allow that, it fails and keeps the old size.
-    pub(super) fn resize(&mut self, bytes: usize) -> Result<(), Problem> {
+    pub fn resize(&mut self, bytes: usize) -> Result<(), Problem> {
         let bytes = if bytes > SMALL_BODY_BYTES { bytes } else { 0 };
         let mut quotas = self.limits.memory.lock();
         if bytes > self.bytes && !quotas.has_room(&self.client, bytes.saturating_sub(self.bytes)) {
@@ -257,13 +257,13 @@ impl MemoryReservation {
     }
 
     /// Builds a JSON response.
-    pub(super) fn json(self, value: &impl Serialize) -> Result<Response, Problem> {
+    pub fn json(self, value: &impl Serialize) -> Result<Response, Problem> {
         let bytes = serde_json::to_vec(value).map_err(|error| Problem::new(problem::INTERNAL, error.to_string()))?;
         self.into_response_with(bytes, "application/json")
     }
 
     /// Builds an `application/octet-stream` response with additional `headers`.
-    pub(super) fn raw<const N: usize>(
+    pub fn raw<const N: usize>(
         self,
         bytes: Vec<u8>,
         headers: [(&'static str, String); N],
