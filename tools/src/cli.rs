@@ -20,7 +20,7 @@ use crate::commands::data::{asset, block, get, history, owner, rules, scan, tx, 
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::linked::{intent, link, relay, shard};
 use crate::commands::ops::{backup, doctor, top};
-use crate::commands::{bench, devnet, docs};
+use crate::commands::{bench, devnet, docs, gateway};
 use crate::error::CliError;
 use crate::output::{Output, OutputFormat};
 
@@ -127,6 +127,12 @@ pub(crate) enum Command {
     /// organisation. The first put of a key makes its sender the owner.
     #[command(subcommand)]
     Owner(owner::OwnerCommand),
+    /// Serve an HTTP API that signs for applications in any language.
+    ///
+    /// Takes plain JSON, and signs, routes and retries with member keys. A request with an Idempotency-Key header is
+    /// executed at most once. Every caller needs a token; on a development network, one is saved as `token` in --dir.
+    /// /openapi.json describes the routes. Logs to standard error, and runs until SIGTERM or SIGINT.
+    Gateway(gateway::Gateway),
     /// Link this ledger with others, so that it can verify their state.
     ///
     /// A link holds the other ledger's voters, and is approved by this ledger's administrators. Intents across ledgers
@@ -297,6 +303,7 @@ impl Command {
             Self::Tx(command) => command.run(global, *output),
             Self::Owner(command) => command.run(global, *output),
             Self::Asset(command) => command.run(global, *output),
+            Self::Gateway(command) => command.run(global, *output),
             Self::Link(command) => command.run(global, *output),
             Self::Intent(command) => command.run(global, *output),
             Self::Relay(command) => command.run(global, *output),

@@ -11,6 +11,7 @@
 //! | `commands::audit` | Verification of chains, receipts, state proofs, evidence and exports |
 //! | `commands::ops` | Backups, diagnosis and live monitoring |
 //! | `commands::devnet` | Development networks on this machine |
+//! | `commands::gateway` | The HTTP server that signs for applications |
 //! | `commands::bench` | The load generator |
 //! | `commands::docs` | Shell completions and man pages |
 //! | [`session`], [`rpc`] | The connection to a network, and requests that several commands share |

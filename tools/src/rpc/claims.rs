@@ -26,7 +26,7 @@ pub(crate) struct ClaimArgs {
     /// NAME, member:NAME or organisation:NAME. Offline signing cannot read owners, so it claims keys only if this is
     /// given.
     #[arg(long, value_name = "OWNER")]
-    owner: Option<String>,
+    pub(crate) owner: Option<String>,
 }
 
 /// A transaction's operations, of which the first `added` are claims that the user did not write.
@@ -49,9 +49,26 @@ impl ClaimArgs {
         operations: &[Operation],
         timeout: Duration,
     ) -> Result<Claimed, CliError> {
+        let mut owned = Vec::new();
+        for namespace in keys_to_claim(operations).into_keys() {
+            if session.client.policy(namespace, timeout).await? == Some(Policy::Owned) {
+                owned.push(namespace.clone());
+            }
+        }
+        self.add_claims_in(&owned, session, operations, timeout).await
+    }
+
+    /// Like [`Self::add_claims`], if the `owned` namespaces are known.
+    pub(crate) async fn add_claims_in(
+        &self,
+        owned: &[Namespace],
+        session: &Session,
+        operations: &[Operation],
+        timeout: Duration,
+    ) -> Result<Claimed, CliError> {
         let (mut unowned, mut has_owned_namespace) = (Vec::new(), false);
         for (namespace, keys) in keys_to_claim(operations) {
-            if session.client.policy(namespace, timeout).await? != Some(Policy::Owned) {
+            if !owned.contains(namespace) {
                 continue;
             }
             has_owned_namespace = true;

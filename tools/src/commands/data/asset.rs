@@ -5,7 +5,7 @@
 
 mod balance;
 pub(crate) mod context;
-pub(super) mod draft;
+pub(crate) mod draft;
 mod expired;
 mod explain;
 pub(super) mod id_scope;

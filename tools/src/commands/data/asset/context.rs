@@ -40,7 +40,37 @@ pub(crate) struct AssetContext<'s> {
     later_issuers: BTreeMap<(Namespace, Name), Account>,
 }
 
+/// What a context has read, for the transfers that follow soon after.
+#[derive(Clone)]
+pub(crate) struct KnownAssets {
+    membership: Membership,
+    namespaces: BTreeMap<Namespace, Assets>,
+    definitions: BTreeMap<(Namespace, Name), AssetDefinition>,
+}
+
 impl<'s> AssetContext<'s> {
+    /// Like [`Self::online`], but starts from `known` and reads nothing.
+    pub(crate) fn resume(session: &'s Session, output: Output, known: KnownAssets) -> Self {
+        Self {
+            membership: known.membership,
+            namespaces: known.namespaces,
+            definitions: known.definitions,
+            is_offline: false,
+            ..Self::offline(session, output)
+        }
+    }
+
+    /// Leaves out the assets that were taken over, because an outdated issuer would fail their guard.
+    pub(super) fn into_known(mut self) -> KnownAssets {
+        self.definitions
+            .retain(|asset, _| !self.later_issuers.contains_key(asset));
+        KnownAssets {
+            membership: self.membership,
+            namespaces: self.namespaces,
+            definitions: self.definitions,
+        }
+    }
+
     /// Reads the current membership.
     pub(crate) async fn online(session: &'s Session, output: Output) -> Result<Self, CliError> {
         let mut context = Self::offline(session, output);

@@ -9,11 +9,11 @@ use quipu_client::protocol::TransactionStatus;
 use quipu_ledger::asset::{Account, AssetAction};
 use quipu_ledger::limits::MAX_OPERATIONS;
 use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::policy::{Detail, Policy};
+use quipu_ledger::policy::{Detail, Name, Policy};
 use quipu_ledger::result::{Outcome, Reason};
 use serde_json::{Value, json};
 
-use super::context::{AssetContext, shell_word};
+use super::context::{AssetContext, KnownAssets, shell_word};
 use super::draft::{Draft, DraftAction};
 use super::explain::Refusal;
 use super::prepared::Prepared;
@@ -46,6 +46,13 @@ pub(crate) enum Step {
 }
 
 impl Step {
+    pub(crate) fn namespace(&self) -> &Namespace {
+        match self {
+            Self::Operation(operation) => operation.namespace(),
+            Self::Instruction(Draft { namespace, .. }) | Self::HandOver { namespace, .. } => namespace,
+        }
+    }
+
     /// Fails if this is a transfer that the issuer orders, and the transaction does not say why.
     pub(crate) fn check_reason(&self, sending: &SendArgs) -> Result<(), CliError> {
         match self {
@@ -122,6 +129,50 @@ impl<'s> Plan<'s> {
                 (owner.hand_over(&owners_of(namespace)?, key).into(), None)
             }
         })
+    }
+
+    /// Makes the last step the same instruction each time that it is planned. If it has no id, it gets `default_id`. If
+    /// it depends on the clock or on a balance and has been made before, it takes the stored form.
+    pub(crate) async fn make_repeatable(&mut self, default_id: Option<&Name>) -> Result<(), CliError> {
+        let Some(PlannedStep {
+            operations,
+            instruction: Some(prepared),
+            ..
+        }) = self.steps.last_mut()
+        else {
+            return Ok(());
+        };
+        if let Some(id) = default_id.filter(|_| prepared.has_random_id) {
+            (prepared.id.id, prepared.has_random_id) = (id.clone(), false);
+        }
+        let is_take_over = matches!(prepared.instruction.action, AssetAction::TakeOver { .. });
+        if !prepared.has_random_id && (prepared.has_relative_deadline || is_take_over) {
+            let assets = self.context.assets(&prepared.namespace).await?;
+            if let Some(stored) = assets.instruction(&prepared.id).await?
+                && prepared.is_repeat_of(&stored.value)
+            {
+                prepared.instruction = stored.value;
+            }
+        }
+        *operations = vec![prepared.to_put()];
+        Ok(())
+    }
+
+    /// For each of [`Self::operations`] before the guards, the index of its step.
+    pub(crate) fn step_numbers(&self) -> impl Iterator<Item = usize> {
+        let steps = self.steps.iter().enumerate();
+        steps.flat_map(|(number, step)| std::iter::repeat_n(number, step.operations.len()))
+    }
+
+    /// Whether the membership lists the owners of all payers and payees.
+    pub(crate) fn knows_all_parties(&self) -> bool {
+        let mut payments = instructions_of(&self.steps).into_iter().filter_map(Prepared::payment);
+        let is_listed = |account: &Account| account.owner.is_listed_in(&self.context.membership);
+        payments.all(|payment| is_listed(&payment.from) && is_listed(&payment.to))
+    }
+
+    pub(crate) fn into_known(self) -> KnownAssets {
+        self.context.into_known()
     }
 
     /// The operations of the steps, and the guards.
@@ -278,12 +329,9 @@ impl<'s> Plan<'s> {
     async fn report_refusal(&mut self, executed: &Executed, index: u32, output: Output) -> Result<(), CliError> {
         let (status, detail, sent) = (&executed.status, executed.detail, &executed.claimed.operations);
         let index = usize::try_from(index).unwrap_or(usize::MAX);
-        let mut step_numbers = (0..)
-            .zip(&self.steps)
-            .flat_map(|(n, step)| step.operations.iter().map(move |_| n));
         let number = index
             .checked_sub(executed.claimed.added)
-            .and_then(|index| step_numbers.nth(index));
+            .and_then(|index| self.step_numbers().nth(index));
         let Some((number, step)) = number.and_then(|number: usize| Some((number, self.steps.get(number)?))) else {
             // A claim or a guard failed, which the user did not write.
             return executed.report(output);

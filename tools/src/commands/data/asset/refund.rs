@@ -134,11 +134,8 @@ impl DraftRefund {
             let pending = || Some(earlier.iter().find(|it| it.id == id)?.instruction.clone());
             Ok::<_, CliError>(stored.or_else(pending).and_then(|made| refundable(id, made)))
         };
-        let found: Vec<_> = stream::iter(owners)
-            .map(&read)
-            .buffered(CONCURRENT_READS)
-            .try_collect()
-            .await?;
+        let reads = Vec::from_iter(owners.into_iter().map(&read));
+        let found: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
         let mut found = Vec::from_iter(found.into_iter().flatten());
         found.retain(|it| self.asset.as_ref().is_none_or(|asset| *asset == it.asset));
         found.retain(|it| payer.as_ref().is_none_or(|payer| *payer == it.payment.from));

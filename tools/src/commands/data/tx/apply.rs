@@ -1,6 +1,6 @@
 //! `tx apply`: one atomic transaction from a file of operations.
 
-mod file;
+pub(crate) mod file;
 mod instruction;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Parses the file of operations that `tx apply` takes.
+//! Parses the file of operations that `tx apply` takes, and the same operations in requests to the gateway.
 //!
 //! A transaction cannot be undone, so the parser guesses nothing: an unknown, repeated or misplaced field is an error.
 //! An optional field that is `null` counts as omitted. Errors are raised inside the deserializer, which adds the line
@@ -58,6 +58,21 @@ pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<(usize, S
         error,
     })?;
     Ok(start_lines(&text).zip(steps).collect())
+}
+
+/// Returns the list in the field `operations` of a JSON object, and ignores its other fields.
+pub(crate) fn parse_field(object: &[u8], namespace: &Namespace) -> Result<Vec<Step>, String> {
+    let current = None;
+    let mut list = OperationListVisitor { namespace, current };
+    let parsed = serde_json::Deserializer::from_slice(object).deserialize_map(FieldVisitor(&mut list));
+    parsed.map_err(|error| explain(&error, list.current, None))
+}
+
+/// Reads a single operation.
+pub(crate) fn parse_operation(operation: serde_json::Value, namespace: &Namespace) -> Result<Step, String> {
+    let current = None;
+    let parsed = OperationSeed(&mut OperationListVisitor { namespace, current }, 0).deserialize(operation);
+    parsed.map_err(|error| error.to_string().chars().take(MAX_MESSAGE_CHARS).collect())
 }
 
 /// The line in which each object of a valid list of objects starts.
@@ -126,6 +141,37 @@ impl<'de> Visitor<'de> for &mut OperationListVisitor<'_> {
             return Err(Error::custom("the list has no operations"));
         }
         Ok(operations)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for &mut OperationListVisitor<'_> {
+    type Value = Vec<Step>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_seq(self)
+    }
+}
+
+/// Finds the list of operations in an object.
+struct FieldVisitor<'l, 'a>(&'l mut OperationListVisitor<'a>);
+
+impl<'de> Visitor<'de> for FieldVisitor<'_, '_> {
+    type Value = Vec<Step>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with \"operations\"")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut steps = None;
+        while let Some(name) = map.next_key::<String>()? {
+            if name == "operations" {
+                steps = Some(map.next_value_seed(&mut *self.0)?);
+            } else {
+                map.next_value::<IgnoredAny>()?;
+            }
+        }
+        steps.ok_or_else(|| Error::missing_field("operations"))
     }
 }
 

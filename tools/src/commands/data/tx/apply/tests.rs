@@ -84,6 +84,16 @@ proptest! {
     }
 
     #[test]
+    fn a_request_has_the_same_operations_as_a_file(list in prop::collection::vec(operation(), 1..5), memo: String) {
+        let (operations, objects): (Vec<_>, Vec<_>) = list.into_iter().unzip();
+        let steps = Ok(Vec::from_iter(operations.into_iter().map(Step::Operation)));
+        let (body, namespace) = (json!({"memo": memo, "operations": objects}), Namespace::new("other").unwrap());
+        prop_assert_eq!(&file::parse_field(body.to_string().as_bytes(), &namespace), &steps);
+        let singly = objects.into_iter().map(|object| file::parse_operation(object, &namespace));
+        prop_assert_eq!(singly.collect::<Result<Vec<_>, _>>(), steps);
+    }
+
+    #[test]
     fn a_damaged_file_never_panics_and_a_truncated_one_is_refused(index: prop::sample::Index, junk: Vec<u8>) {
         let (head, tail) = EXAMPLE.as_bytes().split_at(index.index(EXAMPLE.len()));
         prop_assert!(parse(head).is_err());

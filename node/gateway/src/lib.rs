@@ -1,0 +1,40 @@
+//! The server behind `quipu gateway`. It takes plain JSON over HTTP, and signs, routes and retries for its callers.
+//!
+//! Start reading at `write`, which takes a request through these modules:
+//!
+//! | Step | Module |
+//! | --- | --- |
+//! | Accepted by the node's listener, with its timeouts, TLS and quotas | `server` |
+//! | Authenticated, and mapped to a member key and namespaces | `auth`, `config`, `member` |
+//! | Parsed, and checked against those namespaces | `planner`, `scope` |
+//! | Looked up by its idempotency key; or else planned, signed, recorded and sent | `delivery`, `audit` |
+//! | Answered | `reply` |
+//!
+//! `reads` serves the reads and events of the node's API, `health` the probes, and `openapi` the description.
+//!
+//! # Invariants
+//!
+//! - Only the configuration names keys and files. Nothing in a request does.
+//! - Nothing is signed or replayed before every operation of the request has passed the scope check.
+//! - A write is answered with 200 only if it was applied.
+//! - A write that has begun continues if its caller disconnects.
+#![forbid(unsafe_code)]
+
+mod audit;
+mod auth;
+mod config;
+mod delivery;
+mod health;
+mod member;
+mod openapi;
+mod planner;
+mod reads;
+mod reply;
+mod scope;
+mod server;
+mod state;
+mod write;
+
+pub use self::config::{Access, ConfigError, ConfigFile, Grant};
+pub use self::planner::{Connect, Draft, PlanError, PlanOptions, Planned, Planner, Source};
+pub use self::server::{Server, Settings, StartError};

@@ -1,0 +1,111 @@
+//! One member key with its connections, and a cache of the policies and shards of namespaces.
+//!
+//! A namespace keeps its policy and stays sharded for ever, and gets either only while it is empty. So once a write has
+//! been applied, others rely on the cache until one of them fails, and need no request apart from their submission.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quipu_client::linked::{Ledgers, LinkedError, Shards};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::policy::Policy;
+use quipu_node::api::http::shared::Problem;
+
+use crate::config::Access;
+use crate::planner::Planner;
+use crate::reply;
+
+/// How long reads rely on a layout that may still change.
+const MAX_READ_AGE: Duration = Duration::from_secs(1);
+/// The number of layouts at which those of unused namespaces are dropped. Callers can invent names.
+const MAX_LAYOUTS: usize = 4096;
+
+pub(crate) struct Member {
+    pub(crate) ledgers: Ledgers,
+    pub(crate) planner: Box<dyn Planner>,
+    layouts: Mutex<BTreeMap<Namespace, Layout>>,
+}
+
+/// The policy and the shards of a namespace.
+#[derive(Clone)]
+pub(crate) struct Layout {
+    pub(crate) policy: Option<Policy>,
+    pub(crate) shards: Option<Shards>,
+    read_at: Instant,
+    /// Whether the last write has shown that the namespace is in use.
+    is_in_use: bool,
+}
+
+impl Layout {
+    fn suffices_for(&self, access: Access) -> bool {
+        // A namespace with a companion cannot be sharded.
+        let is_final = self.shards.is_some() || matches!(self.policy, Some(Policy::Owned | Policy::Assets));
+        is_final
+            || match access {
+                Access::Read => self.read_at.elapsed() < MAX_READ_AGE,
+                Access::Write => self.is_in_use,
+            }
+    }
+}
+
+impl Member {
+    pub(crate) fn new(planner: Box<dyn Planner>) -> Self {
+        Self {
+            ledgers: planner.ledgers().clone(),
+            planner,
+            layouts: Mutex::default(),
+        }
+    }
+
+    /// The client for reads of `namespace`, if that is sharded.
+    pub(crate) async fn shards(&self, namespace: &Namespace) -> Result<Option<Shards>, Problem> {
+        Ok(self.layout(namespace, Access::Read).await?.shards)
+    }
+
+    pub(crate) async fn layout(&self, namespace: &Namespace, access: Access) -> Result<Layout, Problem> {
+        let cached = self.layouts.lock().get(namespace).cloned();
+        match cached.filter(|layout| layout.suffices_for(access)) {
+            Some(layout) => Ok(layout),
+            None => Box::pin(self.read_layout(namespace))
+                .await
+                .map_err(|error| reply::problem(&error)),
+        }
+    }
+
+    async fn read_layout(&self, namespace: &Namespace) -> Result<Layout, LinkedError> {
+        let (first, read_at) = (self.ledgers.first(), Instant::now());
+        let (policy, shards) = tokio::join!(
+            first.client.policy(namespace, first.timeout),
+            self.ledgers.shards(namespace)
+        );
+        let (policy, shards) = (
+            policy.map_err(|error| LinkedError::Read(first.name.clone(), error))?,
+            shards?,
+        );
+        let mut layouts = self.layouts.lock();
+        if layouts.len() >= MAX_LAYOUTS {
+            layouts.retain(|_, layout| layout.suffices_for(Access::Write));
+        }
+        let layout = layouts.entry(namespace.clone()).or_insert(Layout {
+            policy,
+            shards: None,
+            read_at,
+            is_in_use: false,
+        });
+        // Concurrent lookups end up with one client, and share its routes.
+        layout.shards = layout.shards.take().or(shards);
+        (layout.policy, layout.read_at) = (layout.policy.or(policy), read_at);
+        Ok(layout.clone())
+    }
+
+    /// Notes whether a write to `namespaces` was applied.
+    pub(crate) fn record_write(&self, namespaces: &BTreeSet<Namespace>, is_applied: bool) {
+        let mut layouts = self.layouts.lock();
+        for namespace in namespaces {
+            if let Some(layout) = layouts.get_mut(namespace) {
+                layout.is_in_use = is_applied;
+            }
+        }
+    }
+}

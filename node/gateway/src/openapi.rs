@@ -1,0 +1,87 @@
+//! The API description at `/openapi.json`: the gateway's own routes, and the reads that it shares with the node.
+
+use std::sync::LazyLock;
+
+use axum::body::Bytes;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use quipu_node::api::http::shared::Problem;
+use utoipa::OpenApi;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::openapi::{Content, OpenApi as Document, Ref, RefOr, Response};
+
+use crate::reply::Refusal;
+use crate::write::routes;
+use crate::{health, reads};
+
+/// Error responses of every route under `/v1`.
+const COMMON_ERRORS: [(&str, &str); 6] = [
+    ("400", "The request is not valid"),
+    ("401", "The token is missing, unknown or expired"),
+    ("403", "The token or its member key lacks permission"),
+    ("404", "Not found"),
+    ("429", "Too many requests; retry after the time in Retry-After"),
+    (
+        "503",
+        "Unavailable, or the outcome is unknown; retry a write only with the same Idempotency-Key",
+    ),
+];
+
+/// Further error responses of the writes.
+const WRITE_ERRORS: [(&str, &str); 4] = [
+    ("408", "The request did not arrive in time"),
+    (
+        "409",
+        "A request with this Idempotency-Key is in progress, or a key is locked or has changed; retry",
+    ),
+    ("413", "The request is too large"),
+    ("415", "The Content-Type is missing or not supported"),
+];
+
+#[derive(OpenApi)]
+#[openapi(
+    info(
+        title = "Quipu gateway",
+        description = "Signs and submits transactions for applications, and serves the reads of the node's API. Errors \
+             are `application/problem+json` with a stable `code`.",
+    ),
+    servers((url = ".", description = "The gateway that serves this document")),
+    paths(routes::apply, routes::put, routes::pay, health::live, health::ready),
+    components(schemas(Problem, Refusal)),
+    security(("token" = [])),
+)]
+struct ApiDoc;
+
+fn document() -> Document {
+    let mut reads = reads::document();
+    (reads.servers, reads.security) = (None, None);
+    let mut document = ApiDoc::openapi().merge_from(reads);
+    let components = document.components.get_or_insert_default();
+    components.security_schemes.clear();
+    components.add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
+    for (path, item) in &mut document.paths.paths {
+        for operation in [&mut item.get, &mut item.post, &mut item.put].into_iter().flatten() {
+            let common = COMMON_ERRORS.iter().filter(|_| path.starts_with("/v1/"));
+            let of_writes = WRITE_ERRORS.iter().filter(|_| operation.request_body.is_some());
+            let responses = &mut operation.responses.responses;
+            for (status, description) in common.chain(of_writes) {
+                responses
+                    .entry((*status).to_owned())
+                    .or_insert_with(|| Response::new(*description).into());
+            }
+            for (status, response) in responses.range_mut("400".to_owned()..) {
+                let schema = Ref::from_schema_name(if status == "422" { "Refusal" } else { "Problem" });
+                if let RefOr::T(response) = response {
+                    let content = RefOr::T(Content::new(Some(schema)));
+                    response.content.insert("application/problem+json".to_owned(), content);
+                }
+            }
+        }
+    }
+    document
+}
+
+pub(crate) async fn serve() -> impl IntoResponse {
+    static JSON: LazyLock<Bytes> = LazyLock::new(|| serde_json::to_vec(&document()).unwrap_or_default().into());
+    ([(CONTENT_TYPE, "application/json")], JSON.clone())
+}

@@ -1,0 +1,285 @@
+//! The answers to writes: 200 if applied, 422 if the ledger refused, and 409 or 503 if the caller should retry.
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use quipu_client::linked::{LinkedError, Written};
+use quipu_client::protocol::{CloseCode, Rejection, Unavailable};
+use quipu_client::rules::{RuleRefusal, RulesError};
+use quipu_client::{ClientError, ReadError, WriteError};
+use quipu_ledger::policy::Detail;
+use quipu_ledger::result::Reason;
+use quipu_node::api::http::shared::{Digest, Number, Problem, ProblemType, TOO_LARGE};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::planner::PlanError;
+
+const RETRY_MS: u64 = 1000;
+const RETRY_HINT: &str = "retry after the time in Retry-After; for a write, send the same Idempotency-Key";
+/// Refusals that a retry can overcome. The gateway routes keys itself, so `NotRouted` shows an outdated cache.
+const TEMPORARY: [Detail; 4] = [
+    Detail::Locked,
+    Detail::WrongShard,
+    Detail::NotRouted,
+    Detail::IntentExpired,
+];
+
+const UNAVAILABLE: ProblemType = (
+    "unavailable",
+    StatusCode::SERVICE_UNAVAILABLE,
+    "Temporarily unavailable",
+    RETRY_HINT,
+);
+const OUTCOME_UNKNOWN: ProblemType = (
+    "outcome_unknown",
+    StatusCode::SERVICE_UNAVAILABLE,
+    "The outcome is not known yet",
+    "retry with the same Idempotency-Key; without one, look the id up, because a retry could be applied as well",
+);
+pub(crate) const SIGNER_UNAVAILABLE: ProblemType = (
+    "signer_unavailable",
+    StatusCode::SERVICE_UNAVAILABLE,
+    "The member key cannot be used",
+    "the gateway's log has the cause; retry when its operator has repaired the key file or the ssh-agent",
+);
+
+/// A write that was applied.
+#[derive(Default, Serialize, ToSchema)]
+pub(crate) struct WriteResult {
+    /// Always `applied`.
+    status: &'static str,
+    /// The transaction's id. Null for an intent, and for an earlier payment whose block has been pruned.
+    id: Option<Digest>,
+    height: Option<Number>,
+    /// The index of the transaction in its block.
+    position: Option<Number>,
+    /// Whether the gateway has verified a receipt, as `wait=certified` asks.
+    certified: bool,
+    /// Whether an earlier transaction had made the same instructions under the same ids. `id` then names that one.
+    already: bool,
+    /// In a sharded namespace: the shard that applied the transaction, or decided the intent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shard: Option<String>,
+    /// The intent that applied the operations, if their keys are on several shards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    intent: Option<Digest>,
+}
+
+/// A problem, with what is known about the transaction.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Refusal {
+    #[serde(flatten)]
+    problem: Problem,
+    /// The transaction's id, if one was sent.
+    id: Option<Digest>,
+    /// The intent's id, if the keys are on several shards.
+    intent: Option<Digest>,
+    /// The shard to which the transaction was sent.
+    shard: Option<String>,
+    /// The reason that the chain records. `code` is more precise.
+    reason: Option<&'static str>,
+    /// The index, from 0, of the request's operation that failed.
+    failed_operation: Option<Number>,
+    /// The `namespace`, `name` and `message` of the rule that refused the write.
+    #[schema(value_type = Option<Object>)]
+    rule: Option<RuleRefusal>,
+}
+
+/// An answer in the form in which it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Reply {
+    pub(crate) status: u16,
+    pub(crate) body: Vec<u8>,
+}
+
+impl Reply {
+    /// `origins` has, for each operation of the transaction, its index in the request.
+    pub(crate) fn of(result: &Result<Written, LinkedError>, origins: &[Option<u32>], is_sharded: bool) -> Self {
+        let mut view = WriteResult {
+            status: "applied",
+            ..WriteResult::default()
+        };
+        match result {
+            Ok(Written::Transaction(ledger, applied)) => {
+                (view.id, view.already) = (applied.id.map(Digest::from), applied.repeated);
+                view.height = Some(applied.version.height.into());
+                view.position = Some(applied.version.position.into());
+                view.shard = is_sharded.then(|| ledger.name.clone());
+            }
+            Ok(Written::Intent(home, id)) => (view.shard, view.intent) = (Some(home.name.clone()), Some((*id).into())),
+            Ok(_) => {}
+            Err(error) => {
+                let refusal = Refusal::of(error, origins, is_sharded);
+                return Self::json(refusal.problem.status(), &refusal);
+            }
+        }
+        Self::json(StatusCode::OK.as_u16(), &view)
+    }
+
+    pub(crate) fn json(status: u16, view: &impl Serialize) -> Self {
+        let body = serde_json::to_vec(view).unwrap_or_default();
+        Self { status, body }
+    }
+}
+
+impl From<Problem> for Reply {
+    fn from(problem: Problem) -> Self {
+        Self::json(problem.status(), &problem)
+    }
+}
+
+impl IntoResponse for Reply {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let kind = if status.is_success() {
+            "application/json"
+        } else {
+            "application/problem+json"
+        };
+        let mut response = (
+            status,
+            [(header::CONTENT_TYPE, HeaderValue::from_static(kind))],
+            self.body,
+        )
+            .into_response();
+        if matches!(status, StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE) {
+            response
+                .headers_mut()
+                .insert(header::RETRY_AFTER, (RETRY_MS / 1000).into());
+        }
+        response
+    }
+}
+
+impl Refusal {
+    fn of(error: &LinkedError, origins: &[Option<u32>], is_sharded: bool) -> Self {
+        let (shard, id, reason) = match error {
+            LinkedError::Write(
+                shard,
+                WriteError::Failed { id, reason, .. } | WriteError::RuleFailed { id, reason, .. },
+            ) => (Some(shard), Some(*id), Some(*reason)),
+            LinkedError::Write(shard, WriteError::Unsettled(signed)) => (Some(shard), Some(signed.id()), None),
+            _ => (None, None, None),
+        };
+        let index = match reason {
+            Some(Reason::NotPermitted { operation } | Reason::RequirementFailed { operation }) => {
+                usize::try_from(operation).ok()
+            }
+            _ => None,
+        };
+        let origin = index.and_then(|index| *origins.get(index)?);
+        // A claim, a guard or a declared read has failed because the state changed after the write was planned.
+        let is_outdated =
+            matches!(reason, Some(Reason::RequirementFailed { .. })) && error.detail().is_none() && origin.is_none();
+        Self {
+            problem: if is_outdated {
+                conflict("conflict", error.to_string())
+            } else {
+                problem(error)
+            },
+            id: id.map(Digest::from),
+            intent: match error {
+                LinkedError::InDoubt(id, _) | LinkedError::Aborted(id, _) | LinkedError::RuleFailed(id, _) => {
+                    Some((*id).into())
+                }
+                _ => None,
+            },
+            shard: shard.filter(|_| is_sharded).cloned(),
+            reason: reason.map(Reason::code),
+            failed_operation: origin.map(Number::from),
+            rule: error.rule().cloned(),
+        }
+    }
+}
+
+pub(crate) fn unavailable(detail: impl Into<String>) -> Problem {
+    Problem::new(UNAVAILABLE, detail).with_retry_after(RETRY_MS)
+}
+
+pub(crate) fn unknown(detail: impl Into<String>) -> Problem {
+    Problem::new(OUTCOME_UNKNOWN, detail).with_retry_after(RETRY_MS)
+}
+
+fn conflict(code: &'static str, detail: String) -> Problem {
+    let title = "The write conflicts with a concurrent change";
+    Problem::new((code, StatusCode::CONFLICT, title, RETRY_HINT), detail).with_retry_after(RETRY_MS)
+}
+
+fn refused(code: &'static str, detail: String) -> Problem {
+    if TEMPORARY.map(Detail::code).contains(&code) {
+        return conflict(code, detail);
+    }
+    let hint = "nothing was changed; remove the cause, and send the request with a new Idempotency-Key";
+    Problem::new(
+        (
+            code,
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "The ledger refuses the write",
+            hint,
+        ),
+        detail,
+    )
+}
+
+/// The problem for an error of the client.
+pub(crate) fn problem(error: &LinkedError) -> Problem {
+    let text = error.to_string();
+    match error {
+        LinkedError::Write(_, WriteError::Failed { reason, .. } | WriteError::RuleFailed { reason, .. }) => {
+            refused(error.detail().map_or(reason.code(), Detail::code), text)
+        }
+        // A require has the same code whether or not its transaction spans shards.
+        LinkedError::Aborted(_, Some(Detail::ConditionFailed)) => refused("requirement_failed", text),
+        LinkedError::Aborted(..) | LinkedError::RuleFailed(..) => {
+            refused(error.detail().unwrap_or(Detail::IntentExpired).code(), text)
+        }
+        LinkedError::NotLinked(..) => refused(Detail::NotLinked.code(), text),
+        LinkedError::Write(_, WriteError::Unsettled(_)) | LinkedError::InDoubt(..) => unknown(text),
+        // The gateway chooses the expiry, so the caller has nothing to correct.
+        LinkedError::Write(_, WriteError::Rejected(Rejection::Expired { .. } | Rejection::ExpiryTooFar { .. })) => {
+            unavailable(text)
+        }
+        LinkedError::Write(_, WriteError::Rejected(rejection)) => rejection.clone().into(),
+        LinkedError::TooLarge => Problem::new(TOO_LARGE, text),
+        LinkedError::Write(_, WriteError::Unsigned(_)) | LinkedError::Intent(_) => Problem::invalid(text),
+        LinkedError::Write(_, WriteError::Signer(_)) => signer_failed(&text),
+        LinkedError::Read(_, cause) | LinkedError::Write(_, WriteError::Request(cause)) => read_problem(cause, text),
+        LinkedError::Rules(_, cause) | LinkedError::Write(_, WriteError::Rules(cause)) => match cause {
+            RulesError::Read(cause) => read_problem(cause, text),
+            RulesError::UnknownSender(_) => Rejection::UnknownMember.into(),
+            RulesError::OtherShard(..) => refused("read_on_other_shard", text),
+            _ => refused(Detail::UndeclaredRead.code(), text),
+        },
+        _ => unavailable(text),
+    }
+}
+
+fn read_problem(error: &ReadError, text: String) -> Problem {
+    match error {
+        ReadError::Client(ClientError::Refused {
+            code: CloseCode::Stranger,
+            ..
+        }) => Rejection::UnknownMember.into(),
+        ReadError::Client(cause) if cause.signer_error().is_some() => signer_failed(&text),
+        ReadError::Unavailable(cause @ (Unavailable::Invalid(_) | Unavailable::NotKnownHere { .. })) => {
+            cause.clone().into()
+        }
+        _ => unavailable(text),
+    }
+}
+
+fn signer_failed(error: &str) -> Problem {
+    tracing::error!(error, "cannot sign");
+    Problem::new(SIGNER_UNAVAILABLE, "the caller's key gave no signature").with_retry_after(RETRY_MS)
+}
+
+impl From<PlanError> for Problem {
+    fn from(error: PlanError) -> Self {
+        match error {
+            PlanError::Invalid(text) => Self::invalid(text),
+            PlanError::Refused(code, text) => refused(code, text),
+            PlanError::NotAMember => Rejection::UnknownMember.into(),
+            PlanError::Unavailable(text) => unavailable(text),
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! The state that all routes share, and the extractors that use it.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use parking_lot::Mutex;
+use quipu_node::api::http::shared::{Listener, MemoryReservation, Problem};
+use tokio::sync::{OnceCell, Semaphore, watch};
+
+use crate::auth::{Authenticator, Caller};
+use crate::delivery::Deliveries;
+use crate::health::Readiness;
+use crate::member::Member;
+use crate::reads::Upstreams;
+use crate::reply::SIGNER_UNAVAILABLE;
+use crate::server::Settings;
+
+#[derive(Clone)]
+pub(crate) struct Gateway(pub(crate) Arc<GatewayState>);
+
+pub(crate) struct GatewayState {
+    pub(crate) settings: Settings,
+    pub(crate) listener: Listener,
+    pub(crate) auth: Authenticator,
+    pub(crate) deliveries: Deliveries,
+    pub(crate) upstreams: Upstreams,
+    pub(crate) readiness: Readiness,
+    /// One permit for each write in progress. A write can outlive its connection, so that limit does not bound them.
+    pub(crate) writes: Arc<Semaphore>,
+    pub(crate) stopping: watch::Receiver<bool>,
+    /// By the name of the key in the configuration.
+    pub(crate) members: Mutex<BTreeMap<String, MemberSlot>>,
+}
+
+type MemberSlot = Arc<OnceCell<Arc<Member>>>;
+
+impl Deref for Gateway {
+    type Target = GatewayState;
+
+    fn deref(&self) -> &GatewayState {
+        &self.0
+    }
+}
+
+impl Gateway {
+    /// The member of a configured key. The cause of a failure names local files, so only the log has it.
+    pub(crate) async fn member(&self, key: &str) -> Result<Arc<Member>, Problem> {
+        self.open_key(key).await.map_err(|error| {
+            tracing::error!(key, error, "cannot open a member key");
+            Problem::new(SIGNER_UNAVAILABLE, "the gateway cannot open the caller's key").with_retry_after(1000)
+        })
+    }
+
+    /// Opens a key at its first use.
+    pub(crate) async fn open_key(&self, key: &str) -> Result<Arc<Member>, String> {
+        let slot = Arc::clone(self.members.lock().entry(key.to_owned()).or_default());
+        let open = || async {
+            let (connect, key) = (Arc::clone(&self.settings.connect), key.to_owned());
+            let opened = tokio::task::spawn_blocking(move || connect(&key)).await;
+            Ok(Arc::new(Member::new(opened.map_err(|error| error.to_string())??)))
+        };
+        slot.get_or_try_init(open).await.cloned()
+    }
+
+    pub(crate) fn open_members(&self) -> Vec<Arc<Member>> {
+        self.members
+            .lock()
+            .values()
+            .filter_map(|slot| slot.get().cloned())
+            .collect()
+    }
+}
+
+impl FromRequestParts<Gateway> for Caller {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, gateway: &Gateway) -> Result<Self, Problem> {
+        gateway.auth.authenticate(&parts.headers).await
+    }
+}
+
+impl FromRequestParts<Gateway> for MemoryReservation {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, gateway: &Gateway) -> Result<Self, Problem> {
+        Ok(gateway.listener.reserve(parts))
+    }
+}

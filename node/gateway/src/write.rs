@@ -1,0 +1,198 @@
+//! The path of a write: read its body, parse it, check its scope, plan it, and hand it to `delivery`.
+
+mod certified;
+mod request;
+pub(crate) mod routes;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody as _};
+use axum::extract::{FromRequest, FromRequestParts as _, Request};
+use axum::http::header::EXPECT;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
+use quipu_client::linked::Shards;
+use quipu_ledger::codec;
+use quipu_ledger::limits::{MAX_MEMO_BYTES, MAX_TRANSACTION_BYTES};
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::Policy;
+use quipu_node::api::http::shared::{
+    BodyFormat, MemoryReservation, Params, Problem, TOO_LARGE, body_format, read_body,
+};
+
+use self::request::Envelope;
+use crate::auth::Caller;
+use crate::config::Access;
+use crate::delivery::{fingerprint, payment_id};
+use crate::member::Member;
+use crate::planner::{Draft, PlanOptions, Planned};
+use crate::state::Gateway;
+use crate::{reply, scope};
+
+/// How long the gateway discards the body of a refused request.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What is to be signed.
+pub(crate) struct Write {
+    pub(crate) operations: Vec<Operation>,
+    pub(crate) memo: Vec<u8>,
+    /// The client of the sharded namespace among those of the operations.
+    pub(crate) shards: Option<Shards>,
+    /// See [`Planned::origins`].
+    pub(crate) origins: Vec<Option<u32>>,
+}
+
+/// An authenticated request to a write route, with its body.
+pub(crate) struct WriteRequest {
+    gateway: Gateway,
+    caller: Caller,
+    params: Params,
+    format: BodyFormat,
+    body: Vec<u8>,
+    parts: Parts,
+    must_certify: bool,
+    _memory: MemoryReservation,
+}
+
+/// How a route reads its request.
+type Decode = fn(&WriteRequest) -> Result<Envelope<'_>, Problem>;
+
+impl FromRequest<Gateway> for WriteRequest {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, gateway: &Gateway) -> Result<Self, Problem> {
+        let (mut parts, body) = request.into_parts();
+        let caller = match Caller::from_request_parts(&mut parts, gateway).await {
+            Ok(caller) => caller,
+            Err(problem) => return Err(refuse_unread(&parts, body, problem).await),
+        };
+        let mut memory = gateway.listener.reserve(&parts);
+        let body = receive(&parts, body, gateway.settings.max_body_bytes, &mut memory).await?;
+        let mut params = Params::from_request_parts(&mut parts, gateway).await?;
+        let wait = params.take_choice("wait", &[("committed", false), ("certified", true)])?;
+        params.reject_unknown()?;
+        let format = body_format(&parts.headers)?;
+        Ok(Self {
+            gateway: gateway.clone(),
+            parts,
+            caller,
+            params,
+            format,
+            body,
+            must_certify: wait.unwrap_or(false),
+            _memory: memory,
+        })
+    }
+}
+
+async fn receive(parts: &Parts, body: Body, limit: usize, memory: &mut MemoryReservation) -> Result<Vec<u8>, Problem> {
+    let declared = body.size_hint().lower();
+    if usize::try_from(declared).is_ok_and(|declared| declared <= limit) {
+        return read_body(body, limit, memory).await;
+    }
+    let text = format!("the body has {declared} bytes, and the limit is {limit}");
+    Err(refuse_unread(parts, body, Problem::new(TOO_LARGE, text)).await)
+}
+
+/// Discards the body, and returns `problem`. Otherwise the connection would close, and a client that is still sending
+/// would see a reset instead of the answer.
+async fn refuse_unread(parts: &Parts, body: Body, problem: Problem) -> Problem {
+    if !parts.headers.contains_key(EXPECT) {
+        let discard = body.into_data_stream().all(|chunk| std::future::ready(chunk.is_ok()));
+        let _timed_out = tokio::time::timeout(DISCARD_TIMEOUT, discard).await;
+    }
+    problem
+}
+
+impl WriteRequest {
+    /// Executes the write in a task of its own, so that a disconnect does not leave an intent's keys locked.
+    async fn run(self, decode: Decode) -> Result<Response, Problem> {
+        let permit = Arc::clone(&self.gateway.writes).try_acquire_owned();
+        let permit = permit.map_err(|_| reply::unavailable("the gateway has too many writes in progress"))?;
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            self.execute(decode).await
+        });
+        task.await.map_err(|_| reply::unknown("the write was interrupted"))?
+    }
+
+    async fn execute(&self, decode: Decode) -> Result<Response, Problem> {
+        let (envelope, caller, headers) = (decode(self)?, &self.caller, &self.parts.headers);
+        let memo = envelope.memo.unwrap_or_default().into_bytes();
+        if memo.len() > MAX_MEMO_BYTES {
+            return Err(Problem::invalid(format!("`memo` has more than {MAX_MEMO_BYTES} bytes")));
+        }
+        let member = self.gateway.member(caller.key()).await?;
+        if self.must_certify && !member.ledgers.first().genesis.membership().parameters.certificates {
+            return Err(Problem::invalid("wait=certified needs a network with certificates"));
+        }
+        let draft = member
+            .planner
+            .parse(envelope.source, &envelope.namespace)
+            .map_err(Problem::invalid)?;
+        // This includes requires: one reveals a value, and in an intent it locks its key.
+        let namespaces = draft.namespaces();
+        for namespace in &namespaces {
+            scope::require(&member, caller, Access::Write, namespace).await?;
+        }
+        let options = PlanOptions {
+            owned: Vec::new(),
+            owner: envelope.owner,
+            default_id: &|index| payment_id(caller.id(), headers, index),
+            has_memo: !memo.is_empty(),
+        };
+        let plan = plan(&member, &*draft, &namespaces, options, memo);
+        let request = fingerprint(self.parts.uri.path(), self.format == BodyFormat::Json, &self.body);
+        let delivery = (self.gateway.deliveries).run(caller.id(), headers, request, &member.ledgers, plan);
+        let (mut reply, is_replay) = delivery.await;
+        member.record_write(&namespaces, reply.status == StatusCode::OK);
+        if self.must_certify {
+            reply = Box::pin(certified::verify(&member.ledgers, reply)).await?;
+        }
+        let mut response = reply.into_response();
+        if is_replay {
+            response
+                .headers_mut()
+                .insert("idempotent-replayed", HeaderValue::from_static("true"));
+        }
+        Ok(response)
+    }
+}
+
+async fn plan(
+    member: &Member,
+    draft: &dyn Draft,
+    namespaces: &BTreeSet<Namespace>,
+    mut options: PlanOptions<'_>,
+    memo: Vec<u8>,
+) -> Result<Write, Problem> {
+    let mut shards = None::<Shards>;
+    for namespace in namespaces {
+        let layout = member.layout(namespace, Access::Write).await?;
+        if layout.policy == Some(Policy::Owned) {
+            options.owned.push(namespace.clone());
+        }
+        if let Some(other) = layout.shards.and_then(|found| shards.replace(found)) {
+            return Err(Problem::invalid(format!(
+                "a request can use only one sharded namespace, but '{}' and '{namespace}' are both sharded",
+                other.namespace()
+            )));
+        }
+    }
+    let Planned { operations, origins } = draft.plan(options).await?;
+    let bytes = codec::encode(&operations).len();
+    if bytes > MAX_TRANSACTION_BYTES {
+        let text = format!("the operations have {bytes} bytes, and a transaction at most {MAX_TRANSACTION_BYTES}");
+        return Err(Problem::new(TOO_LARGE, text));
+    }
+    Ok(Write {
+        operations,
+        memo,
+        shards,
+        origins,
+    })
+}

@@ -1,0 +1,177 @@
+//! `quipu gateway`: runs the server of the `quipu-gateway` crate.
+
+mod planner;
+mod token;
+
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::builder::RangedU64ValueParser;
+use clap::{Args, Subcommand, value_parser};
+use quipu_gateway::{ConfigFile, Server, Settings, StartError};
+use quipu_genesis::Genesis;
+use quipu_node::config::http::Tls;
+use serde::Serialize;
+
+use crate::args::{GlobalArgs, path_parser};
+use crate::commands::devnet::shards::{http_urls, shard_dirs};
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::format::{read_duration, to_json};
+use crate::session::ledgers::DEVELOPMENT_NAME;
+use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, block_on, genesis_of};
+
+#[derive(Args, Debug)]
+#[command(subcommand_negates_reqs = true)]
+pub(crate) struct Gateway {
+    #[command(subcommand)]
+    command: Option<GatewayCommand>,
+    /// The directory for the idempotency keys and gateway.toml. It is created if necessary.
+    #[arg(long, required = true)]
+    dir: Option<PathBuf>,
+    /// The address to listen on. Port 0 chooses a free port.
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7300", value_parser = read_address)]
+    listen: SocketAddr,
+    /// The file that lists the callers and their keys [default: gateway.toml in --dir].
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Serve HTTPS with this certificate chain in PEM. SIGHUP reads it and its key again.
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_certificate: Option<PathBuf>,
+    /// The certificate's private key in PEM.
+    #[arg(long, value_name = "FILE", requires = "tls_certificate")]
+    tls_key: Option<PathBuf>,
+    /// Listen on an address other than loopback without TLS, for example behind a proxy that terminates it.
+    #[arg(long, conflicts_with = "tls_certificate")]
+    allow_plain_http: bool,
+    /// How long an idempotency key is kept.
+    #[arg(long, value_name = "TIME", default_value = "24h", value_parser = read_retention)]
+    retention: Duration,
+    /// The largest request body, from 1024 to 4194304 bytes.
+    #[arg(long, value_name = "N", default_value_t = 1 << 20)]
+    #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1 << 10..=1 << 22))]
+    max_body_bytes: usize,
+    /// The most connections, of which one address gets half, and the most writes in progress.
+    #[arg(long, value_name = "N", default_value_t = 4096, value_parser = value_parser!(u16).range(2..))]
+    max_connections: u16,
+    /// On a development network, the key file or agent:KEY that the generated token signs with [default: client.key].
+    #[arg(long, value_name = "FILE", value_parser = path_parser(), env = "QUIPU_KEY", hide_env_values = true)]
+    key: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+enum GatewayCommand {
+    /// Create, list and revoke the static tokens of a gateway.
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+}
+
+#[derive(Serialize)]
+struct Started {
+    url: String,
+    token_file: Option<String>,
+}
+
+/// Prefers IPv4 if a name has several addresses.
+fn read_address(text: &str) -> Result<SocketAddr, String> {
+    let addresses = text
+        .to_socket_addrs()
+        .map_err(|error| format!("{error}; write HOST:PORT, such as 127.0.0.1:7300"))?;
+    addresses
+        .min_by_key(SocketAddr::is_ipv6)
+        .ok_or_else(|| "the host has no address".to_owned())
+}
+
+fn read_retention(text: &str) -> Result<Duration, &'static str> {
+    let retention = read_duration(text).ok().filter(|it| it.as_secs() > 0);
+    retention.ok_or("write a time of at least 1s, such as 90min, 24h or 7d")
+}
+
+impl Gateway {
+    pub(crate) fn run(self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        if let Some(GatewayCommand::Token(command)) = self.command {
+            return command.run(output);
+        }
+        let genesis = genesis_of(global)?;
+        let development_key = self.development_key(global, &genesis);
+        let dir = self.dir.ok_or_else(|| CliError::usage("--dir is required"))?;
+        let token_file = development_key
+            .as_ref()
+            .map(|_| dir.join("token").display().to_string());
+        let config = self.config.map_or_else(|| ConfigFile::in_dir(&dir), ConfigFile::at);
+        let tls = self.tls_certificate.zip(self.tls_key);
+        let settings = Settings {
+            dir,
+            network: genesis.network_id(),
+            node_urls: node_urls(global, &genesis),
+            connect: planner::connector(global, genesis)?,
+            development_key,
+            listen: self.listen,
+            tls: tls.map(|(certificate, key)| Tls { certificate, key }),
+            allow_plain_http: self.allow_plain_http,
+            retention: self.retention,
+            max_body_bytes: self.max_body_bytes,
+            max_connections: self.max_connections,
+        };
+        start_logging(output);
+        block_on(async {
+            let server = Server::start(settings, config).await?;
+            let started = Started {
+                url: server.url(),
+                token_file,
+            };
+            output.data(&to_json(&started), format!("listening on {}", started.url))?;
+            if let Some(file) = started.token_file {
+                output.note(format_args!("the token for this development network is in {file}"));
+            }
+            server.run().await;
+            Ok(())
+        })
+    }
+
+    /// The key of the generated token. `None` unless `--network` is a directory that `network up` has created.
+    fn development_key(&self, global: &GlobalArgs, genesis: &Genesis) -> Option<String> {
+        let [client, administrator] = [CLIENT_KEY_FILE, ADMINISTRATOR_KEY_FILE]
+            .map(|file| Some(global.network.as_ref()?.join(file)).filter(|path| path.is_file()));
+        let is_development = genesis.name() == DEVELOPMENT_NAME || genesis.name().starts_with("shard");
+        let default = administrator.and(client).filter(|_| is_development)?;
+        let given = self.key.as_ref().filter(|path| !path.as_os_str().is_empty());
+        Some(given.unwrap_or(&default).display().to_string())
+    }
+}
+
+/// The URLs of the nodes' HTTP APIs if `--network` is a development network.
+fn node_urls(global: &GlobalArgs, genesis: &Genesis) -> Vec<String> {
+    let mut dirs = global.network.as_deref().map(shard_dirs).unwrap_or_default();
+    dirs.extend(global.network.clone());
+    http_urls(&dirs).remove(&genesis.network_id()).unwrap_or_default()
+}
+
+/// The log has no filter and no queue, so that the record of a signature is written before the signature is sent.
+fn start_logging(output: Output) {
+    let builder = tracing_subscriber::fmt()
+        .log_internal_errors(false)
+        .with_writer(std::io::stderr)
+        .with_ansi(false);
+    if output.is_json() {
+        builder.json().init();
+    } else {
+        builder.init();
+    }
+}
+
+impl From<StartError> for CliError {
+    fn from(error: StartError) -> Self {
+        match error {
+            StartError::NeedsTls(_) => Self::usage(error)
+                .hint("give --tls-certificate and --tls-key, or --allow-plain-http if the network protects the tokens"),
+            StartError::Config(_) | StartError::Reads(..) | StartError::Key(_) | StartError::Tls(_) => {
+                Self::usage(error)
+            }
+            StartError::Listen(..) => Self::general("listen", error).hint("choose another address with --listen"),
+            StartError::Store(_) => Self::general("store", error),
+            StartError::Signals(_) => Self::general("system", error),
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Starting and stopping, probes, TLS, keys in an agent, and the OpenAPI document.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+
+use quipu_testkit::{SshAgent, find_program, skip, wait_until};
+use rustix::process::Signal;
+
+use super::{Gateway, Response, try_send};
+use crate::run::network::Network;
+use crate::run::{said, text, words};
+
+fn put(gateway: &Gateway) -> Response {
+    gateway.send("PUT", "/v1/state/default/a", &[], br#"{"value": "1"}"#)
+}
+
+#[test]
+fn unsafe_or_unusable_settings_are_refused() {
+    let network = Network::created(1);
+    for (options, cause) in [
+        // The missing key keeps the gateway from serving if this check is lost.
+        ("--listen 0.0.0.0:0 --key missing.key", "--allow-plain-http"),
+        ("--listen 127.0.0.1:0 --key missing.key", "missing.key"),
+        (
+            "--listen 127.0.0.1:0 --network genesis.toml --key client.key",
+            "token add",
+        ),
+        (
+            "--listen 127.0.0.1:0 --tls-certificate genesis.toml --tls-key client.key",
+            "no certificate",
+        ),
+        ("--listen 7300", "HOST:PORT"),
+        ("--retention 0s", "at least 1s"),
+    ] {
+        let output = network.run(&format!("gateway --dir gateway {options}")).expect(2);
+        assert!(output.err.contains(cause), "{options}: {}", output.err);
+    }
+}
+
+#[test]
+fn it_starts_before_the_network_and_answers_its_requests_before_it_stops() {
+    let network = Network::created(1);
+    let gateway = Gateway::start(network.dir(), &network.path("gateway"), &[]);
+    let probe = |path| try_send(gateway.address, "GET", path, &[], b"").unwrap().status;
+    assert_eq!([probe("/livez"), probe("/readyz")], [200, 503]);
+    network.ok("network up --detach");
+    wait_until("the gateway is ready", || probe("/readyz") == 200);
+
+    let head = format!(
+        "PUT /v1/state/default/a HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {}\r\nExpect: 100-continue\r\n\
+         Content-Type: application/octet-stream\r\nContent-Length: 1\r\n\r\n",
+        gateway.token
+    );
+    let callers = Vec::from_iter((0..256).map(|_| {
+        let (mut stream, mut interim) = (TcpStream::connect(gateway.address).unwrap(), [0; 25]);
+        stream.write_all(head.as_bytes()).unwrap();
+        stream.read_exact(&mut interim).unwrap();
+        assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
+        stream
+    }));
+    gateway.process.signal(Signal::TERM);
+    wait_until("the gateway accepts no connections", || {
+        TcpStream::connect(gateway.address).is_err()
+    });
+    callers.iter().for_each(|mut stream| stream.write_all(b"1").unwrap());
+    for stream in callers {
+        let response = std::io::read_to_string(stream).unwrap();
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    }
+    assert!(gateway.process.wait_for_exit().success());
+}
+
+#[test]
+fn it_serves_tls_and_reloads_only_a_valid_certificate() {
+    if find_program("openssl").and(find_program("curl")).is_none() {
+        return skip("openssl or curl is not installed");
+    }
+    let network = Network::created(1);
+    let run = |program, line: &str| said(Command::new(program).args(words(line)).current_dir(network.dir()));
+    let issue = "req -x509 -newkey ed25519 -nodes -subj /CN=gateway -addext subjectAltName=IP:127.0.0.1 \
+                 -keyout tls.key -out tls.crt";
+    run("openssl", issue).expect(0);
+    let options = words("--tls-certificate tls.crt --tls-key tls.key");
+    let gateway = Gateway::start(network.dir(), &network.path("gateway"), &options);
+    let probe = || {
+        run(
+            "curl",
+            &format!("-sS --noproxy * --cacert tls.crt https://{}/livez", gateway.address),
+        )
+    };
+    assert_eq!(probe().expect(0).out, "ok\n");
+    assert!(try_send(gateway.address, "GET", "/livez", &[], b"").is_err());
+
+    fs::write(network.path("tls.key"), "").unwrap();
+    gateway.process.signal(Signal::HUP);
+    gateway.process.wait_for_log("keeping the previous");
+    probe().expect(0);
+    run("openssl", issue).expect(0);
+    assert_ne!(probe().code, Some(0));
+    gateway.process.signal(Signal::HUP);
+    gateway.process.wait_for_log("reloaded the TLS");
+    probe().expect(0);
+}
+
+#[test]
+fn it_signs_with_a_key_in_the_agent_while_the_agent_has_it() {
+    let Some(agent) = SshAgent::start() else { return };
+    let network = Network::up(1);
+    agent.add_key(&network.path("ann.pub"), "ed25519");
+    network.ok("member add ann ann.pub --role writer");
+    let mut command = network.plain(&["gateway", "--key", "agent:ann.pub"]);
+    command.env("SSH_AUTH_SOCK", agent.socket());
+    let gateway = Gateway::spawn(command, &network.path("gateway"));
+    let id = text(&put(&gateway).expect(200)["id"]);
+    assert_eq!(network.ok(&format!("tx show {id}"))["member"], "ann");
+    agent.ssh_add(&["-D"]);
+    let response = put(&gateway);
+    assert_eq!(response.expect(503)["code"], "signer_unavailable");
+    assert_eq!(response.header("retry-after"), Some("1"));
+}
+
+#[test]
+fn the_document_is_complete_and_each_of_its_ledger_routes_needs_a_token() {
+    let network = Network::created(1);
+    let gateway = Gateway::start(network.dir(), &network.path("gateway"), &[]);
+    let document = try_send(gateway.address, "GET", "/openapi.json", &[], b"")
+        .unwrap()
+        .expect(200);
+    for rest in document.to_string().split("\"$ref\":\"#").skip(1) {
+        let pointer = rest.split('"').next().unwrap();
+        assert!(document.pointer(pointer).is_some(), "{pointer}");
+    }
+    let paths = document["paths"].as_object().unwrap();
+    assert_eq!(
+        Vec::from_iter(paths["/v1/state/{namespace}/{key}"].as_object().unwrap().keys()),
+        ["get", "put"]
+    );
+    for (path, item) in paths.iter().filter(|(path, _)| path.starts_with("/v1/")) {
+        for (method, operation) in item.as_object().unwrap() {
+            let response = try_send(
+                gateway.address,
+                &method.to_uppercase(),
+                &path.replace(['{', '}'], ""),
+                &[],
+                b"",
+            );
+            assert_eq!(response.unwrap().status, 401, "{method} {path}");
+            assert!(operation["responses"]["401"]["content"]["application/problem+json"].is_object());
+        }
+    }
+    // The description of an operation has the parser's fields, which its error lists.
+    let problem = gateway
+        .send("POST", "/v1/apply", &[], br#"{"operations": [{"": 1}]}"#)
+        .expect(400);
+    let detail = text(&problem["detail"]);
+    let mut parsed = Vec::from_iter(detail.split('`').skip(3).step_by(2));
+    parsed.sort_unstable();
+    let described = document["components"]["schemas"]["RequestedOperation"]["properties"].as_object();
+    assert_eq!(Vec::from_iter(described.unwrap().keys()), parsed);
+}
