@@ -151,7 +151,7 @@ pub(super) const TESTS: &[Need] = &[
         find: |_| javascript::packages(javascript::PACKAGES),
         package: None,
         install: Some((WITH_NPM, |target| {
-            javascript::install_packages(javascript::PACKAGES, target)
+            javascript::install_packages(javascript::PACKAGES, target);
         })),
         optional: true,
     },
@@ -267,7 +267,7 @@ pub(super) const FULL_TIER: &[Need] = &[
         find: |_| javascript::packages(javascript::FULL_TIER_PACKAGES),
         package: None,
         install: Some((WITH_NPM, |target| {
-            javascript::install_packages(javascript::FULL_TIER_PACKAGES, target)
+            javascript::install_packages(javascript::FULL_TIER_PACKAGES, target);
         })),
         optional: true,
     },
