@@ -59,7 +59,7 @@ node:
     hosts: []
     service:
       type: ClusterIP
-      port: 443
+      port: 7443
   disruptionBudget:
     enabled: true
     maxUnavailable: 1
@@ -70,9 +70,10 @@ node:
 
 gateway:
   enabled: false
-  # The Secret with the member keys. Its entries appear in /etc/quipu/keys.
+  # The Secret with the member keys, and the files that [reads] names. Its entries appear in /etc/quipu/keys.
   keySecret: ""
-  # The text of gateway.toml, with token hashes or an OIDC issuer. A change applies without a restart.
+  # The text of gateway.toml, with token hashes or an OIDC issuer. For reads it also needs [reads], with the URL of
+  # an HTTP API such as that of node.http. Restart the pod after a change to [reads]; other changes need no restart.
   config: ""
   # A Secret of type kubernetes.io/tls.
   tlsSecret: ""

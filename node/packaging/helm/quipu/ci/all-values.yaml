@@ -21,6 +21,10 @@ gateway:
     key = "/etc/quipu/keys/member.key"
     namespaces = ["default"]
     access = "write"
+    [reads]
+    urls = ["https://quipu-api:7443"]
+    token_file = "/etc/quipu/keys/node.token"
+    ca = "/etc/quipu/keys/tls.crt"
 mirror:
   enabled: true
   database: postgres://mirror@db.example/reports

@@ -19,7 +19,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 {{ include "quipu.metadata" $this }}
 spec:
-  # Idempotency keys are on the volume, so a second replica could execute a repeated request again.
+  # Idempotency keys are on the volume, so a second replica could execute a repeated put again.
   replicas: 1
   {{- include "quipu.statefulSet" $this | nindent 2 }}
   template:

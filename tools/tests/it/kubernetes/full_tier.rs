@@ -1,0 +1,461 @@
+//! The chart passes `helm lint`, an API server admits it, and its pods form a network.
+
+use std::fmt::Write as _;
+use std::fs;
+
+use quipu_testkit::{PostgresServer, reserve_address, wait_until};
+use serde_json::{Value, json};
+
+use super::api_server::{ApiServer, write_kubeconfig};
+use super::pod::{Pod, WILDCARD};
+use super::{are_installed, chart, create_certificate, items, selects, stdout, tool};
+use crate::run::{said, text};
+
+const ALIVE: &[&str] = &["startupProbe", "livenessProbe"];
+const READY: &[&str] = &["startupProbe", "livenessProbe", "readinessProbe"];
+const NODES: [&str; 3] = ["quipu-node-0", "quipu-node-1", "quipu-node-2"];
+const GATEWAY: &str = "quipu-gateway-0";
+const CURL: &str = "curl -sS --fail-with-body --cacert tls.crt --oauth2-bearer $(cat node.token)";
+
+#[test]
+#[ignore = "full tier: needs Helm"]
+fn the_chart_passes_helm_lint_and_refuses_invalid_values() {
+    if !are_installed(&["helm", "openssl"]) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    write_kubeconfig(dir.path(), reserve_address());
+    let helm = |line: &str| said(tool(dir.path(), "helm").current_dir(chart()).args(line.split(' ')));
+    for values in ["values.yaml", "ci/all-values.yaml", "ci/exposed-values.yaml"] {
+        helm(&format!("lint --strict . -f {values}")).expect(0);
+    }
+    let (metadata, version) = (helm("show chart .").out, env!("CARGO_PKG_VERSION"));
+    for field in ["version", "appVersion"] {
+        assert!(metadata.contains(&format!("\n{field}: {version}\n")), "{metadata}");
+    }
+    for (option, complaint) in [
+        ("--set=node.replica=3", "'replica'"),
+        ("--set=node.replicas=65", "/node/replicas"),
+        ("--set=node.addresses={a.example}", "/node/addresses/0"),
+        ("--set=node.addresses={a.example:7400}", "each of the 3 replicas"),
+        ("--set=node.http.tlsSecret=", "/node/http/tlsSecret"),
+        ("--set=gateway.replicas=2", "'replicas'"),
+        ("--set=gateway.config=", "/gateway/config"),
+        ("--set=gateway.tlsSecret=", "set either"),
+        ("--set=gateway.plainHttp=true", "set either"),
+        (
+            "--set=mirror.database=postgres://a:secret@db.example/b",
+            "/mirror/database",
+        ),
+        ("--set-json=witness.feeders=[]", "/witness/feeders"),
+        ("--name-template=acme.example", "the release name must"),
+    ] {
+        let refusal = helm(&format!("template . -f ci/all-values.yaml {option}"))
+            .expect(1)
+            .err;
+        assert!(refusal.contains(complaint), "{option}: {refusal}");
+    }
+}
+
+#[test]
+#[ignore = "full tier: needs kube-apiserver"]
+fn an_api_server_admits_the_pods_under_the_restricted_standard() {
+    let Some(api) = ApiServer::start() else { return };
+    let longest = format!("{} -f ci/all-values.yaml", "a".repeat(44));
+    for release in ["plain", "exposed -f ci/exposed-values.yaml", &longest] {
+        fs::write(api.dir().join("chart.yaml"), api.helm(&format!("template {release}"))).unwrap();
+        api.kubectl("create --dry-run=server --validate=strict --warnings-as-errors -f chart.yaml")
+            .expect(0);
+        api.helm(&format!("install {release}"));
+    }
+    // For a workload, a violation is at most a warning. Only its Pods are refused.
+    let pods = api.desired_pods();
+    assert_eq!(pods.len(), 1 + 3 + 6);
+    let mut privileged = pods[0].clone();
+    privileged["spec"]["containers"][0]["securityContext"]["allowPrivilegeEscalation"] = json!(true);
+    assert!(
+        api.create(&[privileged])
+            .expect(1)
+            .err
+            .contains("violates PodSecurity \"restricted")
+    );
+    api.create(&pods).expect(0);
+
+    let budgets = api.list("poddisruptionbudgets");
+    for pod in &pods {
+        for container in items(&pod["spec"]["containers"]).chain(items(&pod["spec"]["initContainers"])) {
+            assert_eq!(container["securityContext"]["readOnlyRootFilesystem"], true);
+        }
+        let covering = budgets
+            .iter()
+            .filter(|budget| selects(&budget["spec"]["selector"]["matchLabels"], pod));
+        assert_eq!(
+            covering.count(),
+            usize::from(pod["spec"]["containers"][0]["name"] == "node")
+        );
+    }
+    let service = api.kubectl("get service exposed-node-1 -o json").out;
+    assert!(service.contains("exposed-node-1.acme.example"), "{service}");
+    api.helm("upgrade plain --set=node.replicas=2");
+    let scaled = api.desired_pods();
+    assert_eq!(scaled.len(), pods.len() + 1);
+    assert!(
+        pods.iter().all(|pod| scaled.contains(pod)),
+        "adding a node restarts no other"
+    );
+}
+
+#[test]
+#[ignore = "full tier: needs kube-apiserver"]
+fn the_pods_form_a_network_that_survives_a_rolling_restart() {
+    let Some(mut release) = Release::install() else { return };
+    release.found_network();
+    release.rotate_key(NODES[1]);
+    release.upload("secret generic quipu-node-keys", "keys");
+    release.rotate_key(NODES[0]);
+    release.restart_each_pod();
+    assert_eq!(NODES.map(|name| release.has_key_on_volume(name)), [true, false, false]);
+    release.check_services();
+    release.replace_a_lost_volume();
+    release.update_gateway_tokens();
+    release.run_each_pod_alone();
+}
+
+/// The chart with all components, installed under the name `quipu`.
+struct Release {
+    pods: Vec<Pod>,
+    /// The operator's shell, in a pod so that it resolves the Services' names.
+    shell: Pod,
+    database: PostgresServer,
+    api: ApiServer,
+}
+
+impl Release {
+    fn install() -> Option<Self> {
+        are_installed(&["unshare", "nsenter", "setpriv", "ip", "curl"]).then_some(())?;
+        if said(tool(&chart(), "unshare").args(["--mount", "--net", "true"])).code != Some(0) {
+            quipu_testkit::skip("creating namespaces needs root");
+            return None;
+        }
+        let (api, database) = (ApiServer::start()?, PostgresServer::start()?);
+        stdout(tool(api.dir(), "install").args(["-m", "0644", "/dev/null", "hosts"]));
+        let manifest = json!({"metadata": {"name": "shell"}, "spec": {
+            "enableServiceLinks": false,
+            "securityContext": {"runAsUser": 10002, "runAsGroup": 10002, "fsGroup": 10002},
+            "volumes": [{"name": "tmp"}],
+            "containers": [{
+                "name": "shell", "command": ["sleep", "infinity"],
+                "env": [
+                    {"name": "QUIPU_NETWORK", "value": "genesis.toml"},
+                    {"name": "QUIPU_KEY", "value": "member.key"},
+                ],
+                "volumeMounts": [{"name": "tmp", "mountPath": "/tmp"}],
+            }],
+        }});
+        let mut shell = Pod::new(api.dir(), manifest, "127.0.0.1".to_owned());
+        shell.recreate(&[]);
+        let mut release = Self {
+            pods: Vec::new(),
+            shell,
+            database,
+            api,
+        };
+        let feeder = release.create_secrets();
+        let (user, port) = (PostgresServer::PASSWORD_USER, release.database.port());
+        release.api.helm(&format!(
+            "install quipu -f ci/all-values.yaml --set=witness.feeders={{{feeder}}} \
+             --set=mirror.database=postgres://{user}@127.0.0.1:{port}/quipu"
+        ));
+        // A reserved port makes the addresses unique among concurrent tests.
+        let [high, low] = reserve_address().port().to_be_bytes();
+        for (host, manifest) in (1..).zip(release.api.desired_pods()) {
+            release.pods.push(Pod::new(
+                release.api.dir(),
+                manifest,
+                format!("127.{high}.{low}.{host}"),
+            ));
+        }
+        release.publish_services(false);
+        Some(release)
+    }
+
+    /// Returns the member's public key.
+    fn create_secrets(&self) -> String {
+        self.sh("mkdir keys; for n in 0 1 2; do quipu key generate keys/quipu-node-$n.key; done");
+        let member = self.sh("quipu key generate member.key");
+        self.write("password", PostgresServer::PASSWORD);
+        create_certificate(&self.shell.volume("tmp"), "DNS:quipu-gateway,DNS:quipu-api");
+        self.upload("secret generic quipu-node-keys", "keys");
+        self.write("node.token", "token-of-the-chart-tests");
+        self.upload("secret generic member", "member.key node.token tls.crt");
+        self.upload("secret generic database", "password");
+        self.upload("secret generic tls", "tls.crt tls.key");
+        member
+    }
+
+    #[track_caller]
+    fn sh(&self, script: &str) -> String {
+        let script = format!("quipu() {{ command quipu --timeout 2min \"$@\"; }}\n{script}");
+        self.shell.exec(&script).expect(0).out.trim().to_owned()
+    }
+
+    fn write(&self, file: &str, content: &str) {
+        fs::write(self.shell.volume("tmp").join(file), content).unwrap();
+    }
+
+    /// Creates or updates a Secret or config map from the operator's files.
+    fn upload(&self, object: &str, files: &str) {
+        let files: Vec<_> = files
+            .split(' ')
+            .map(|file| format!("--from-file=shell/volumes/tmp/{file}"))
+            .collect();
+        let manifest = self
+            .api
+            .kubectl(&format!("create {object} {} --dry-run=client -o json", files.join(" ")));
+        fs::write(self.api.dir().join("upload.json"), manifest.expect(0).out).unwrap();
+        self.api.kubectl("apply -f upload.json").expect(0);
+    }
+
+    fn mountable(&self) -> Vec<Value> {
+        self.api.list("secrets,configmaps")
+    }
+
+    fn pod(&mut self, name: &str) -> &mut Pod {
+        self.pods.iter_mut().find(|pod| pod.name() == name).unwrap()
+    }
+
+    /// Points each Service's name at its pods. Before they are ready, only Services that ask for it have endpoints.
+    fn publish_services(&self, are_ready: bool) {
+        let mut hosts = String::new();
+        for service in self.api.list("services") {
+            let (name, spec) = (text(&service["metadata"]["name"]), &service["spec"]);
+            for pod in self.pods.iter().filter(|pod| selects(&spec["selector"], &pod.manifest)) {
+                for port in items(&spec["ports"]) {
+                    assert_eq!(pod.port(&port["targetPort"])["protocol"], port["protocol"], "{name}");
+                }
+                if are_ready || spec["publishNotReadyAddresses"] == true {
+                    writeln!(hosts, "{} {name}.ledger.svc.cluster.local {name}", pod.ip).unwrap();
+                }
+            }
+        }
+        fs::write(self.api.dir().join("hosts"), hosts).unwrap();
+    }
+
+    /// Starts a node's init container, and saves its log as the public file.
+    fn prepare_node(&mut self, name: &str) {
+        let objects = self.mountable();
+        let pod = self.pod(name);
+        pod.initialise(&objects);
+        pod.process().wait_for_log("\naddress = ");
+        let log = pod.process().log();
+        self.write(&format!("{name}.toml"), &log);
+    }
+
+    /// Follows the steps of `docs/kubernetes.md`.
+    fn found_network(&mut self) {
+        for name in NODES {
+            self.prepare_node(name);
+        }
+        // A pod that is replaced during the ceremony keeps its identity.
+        let objects = self.mountable();
+        self.pod(NODES[0]).process().terminate();
+        self.pod(NODES[0]).initialise(&objects);
+        self.sh("quipu key generate admin.key
+            quipu genesis organisation acme --administrator admin.key --member app=member.key --out acme.toml \
+                --node quipu-node-0.toml --node quipu-node-1.toml --node quipu-node-2.toml
+            quipu genesis new --name trade acme.toml --out genesis.toml
+            quipu genesis sign genesis.toml --key admin.key");
+        self.upload("configmap quipu-genesis", "genesis.toml");
+        let objects = self.mountable();
+        for pod in &mut self.pods {
+            if NODES.contains(&pod.name().as_str()) {
+                pod.project(&objects);
+            } else {
+                pod.initialise(&objects);
+            }
+            pod.run();
+        }
+        for pod in &self.pods {
+            pod.wait_for(READY);
+        }
+        self.publish_services(true);
+        let key = self
+            .pod("quipu-witness-0")
+            .exec("cat /var/lib/quipu/witness/witness.pub")
+            .expect(0)
+            .out;
+        let (key, network) = (
+            key.trim(),
+            self.sh("quipu genesis show genesis.toml | sed -n 's/^network  *//p'"),
+        );
+        let witness = format!("{{ name = 'own', key = '{key}', address = 'quipu-witness:7800' }}");
+        self.write(
+            "witnesses.toml",
+            &format!("network = '{network}'\nthreshold = 1\nwitness = [{witness}]"),
+        );
+        self.pod(NODES[0]).exec("test ! -e /etc/quipu/keys").expect(0);
+    }
+
+    /// Rotates a node's key, and saves the new one among the operator's files, but not in the Secret.
+    fn rotate_key(&mut self, name: &str) {
+        let pod = self.pod(name);
+        pod.exec("quipu-node rotate --dir /var/lib/quipu/node").expect(0);
+        let [key, public] =
+            ["key", "pub.toml"].map(|end| pod.exec(&format!("cat /var/lib/quipu/node/node.next.{end}")));
+        self.write(&format!("keys/{name}.key"), &key.out);
+        self.write("next.toml", &public.out);
+        self.sh(&format!("quipu node rotate {name} next.toml --administrator admin.key"));
+        let node = self.pod(name).process();
+        node.wait_until("the node has restarted itself", || {
+            node.log().matches("node started").count() > 1
+        });
+        self.pod(name).wait_for(READY);
+    }
+
+    fn has_key_on_volume(&mut self, name: &str) -> bool {
+        !self
+            .pod(name)
+            .exec("find /var/lib/quipu -type f -name '*.key'")
+            .expect(0)
+            .out
+            .is_empty()
+    }
+
+    /// Writes through the gateway, always with the same idempotency key.
+    fn put_once(&self) -> String {
+        self.sh(&format!(
+            r#"{CURL} --retry 20 -o reply -X PUT -H 'Idempotency-Key: "1"' --json '{{"value": "paid"}}' \
+                https://quipu-gateway:7300/v1/state/default/order; cat reply"#
+        ))
+    }
+
+    fn restart_each_pod(&mut self) {
+        let outcome = self.put_once();
+        self.api
+            .helm("upgrade quipu --reuse-values --set=node.config=engine='paxos'");
+        let objects = self.mountable();
+        for manifest in self.api.desired_pods().into_iter().rev() {
+            let name = text(&manifest["metadata"]["name"]);
+            let is_changed = self.pod(&name).manifest != manifest;
+            assert_eq!(
+                is_changed,
+                NODES.contains(&name.as_str()),
+                "the upgrade rolls exactly the nodes"
+            );
+            self.pod(&name).process().stop();
+            self.sh(&format!("quipu tx put down/{name} written"));
+            let pod = self.pod(&name);
+            pod.manifest = manifest;
+            pod.recreate(&objects);
+            pod.wait_for(READY);
+        }
+        assert_eq!(self.put_once(), outcome);
+        for name in NODES {
+            assert!(self.sh(&format!("curl -fsS {name}:7500/version")).contains("paxos"));
+        }
+        assert_eq!(self.sh("quipu scan down/").matches("written").count(), 6);
+    }
+
+    fn check_services(&self) {
+        wait_until("the mirror has each write once", || {
+            self.database
+                .admin_sql("SELECT count(*) FROM quipu.writes")
+                .is_ok_and(|count| count.trim() == "7")
+        });
+        self.sh("quipu witness feed --once --witnesses witnesses.toml
+            quipu witness get --witnesses witnesses.toml --out cosignatures
+            quipu backup create --key admin.key");
+        self.sh(&format!(
+            "{CURL} --retry 20 https://quipu-api:7443/v1/state/default/order"
+        ));
+
+        let monitor = &self.api.list("servicemonitors")[0]["spec"];
+        let (endpoint, mut jobs) = (&monitor["endpoints"][0], Vec::new());
+        for service in self.api.list("services") {
+            let port = items(&service["spec"]["ports"]).find(|port| port["name"] == endpoint["port"]);
+            if let Some(port) = port.filter(|_| selects(&monitor["selector"]["matchLabels"], &service)) {
+                let url = format!(
+                    "{}:{}{}",
+                    text(&service["metadata"]["name"]),
+                    port["port"],
+                    text(&endpoint["path"])
+                );
+                assert!(self.sh(&format!("curl -fsS {url}")).contains("quipu_"));
+                jobs.push(text(&service["metadata"]["labels"][text(&monitor["jobLabel"])]));
+            }
+        }
+        assert_eq!(jobs, ["quipu-mirror", "quipu", "quipu-witness"]);
+    }
+
+    fn replace_a_lost_volume(&mut self) {
+        let objects = self.mountable();
+        let pod = self.pod(NODES[2]);
+        pod.process().kill();
+        fs::remove_dir_all(pod.volume("data")).unwrap();
+        pod.recreate(&objects);
+        assert!(
+            !pod.process().wait_for_exit().success(),
+            "a node must not vote again with an empty store"
+        );
+        assert!(pod.process().log().contains("incarnation"));
+
+        self.sh("rm keys/quipu-node-2.key; quipu key generate keys/quipu-node-2.key");
+        self.upload("secret generic quipu-node-keys", "keys");
+        self.prepare_node(NODES[2]);
+        self.pod(NODES[2]).run();
+        self.pod(NODES[2]).wait_for(ALIVE);
+        self.sh(
+            "quipu node replace quipu-node-2 quipu-node-2.toml --administrator admin.key
+            quipu node promote quipu-node-2 --administrator admin.key",
+        );
+        self.pod(NODES[2]).wait_for(READY);
+    }
+
+    /// The running gateway follows an update of its config map.
+    fn update_gateway_tokens(&mut self) {
+        let values = fs::read_to_string(chart().join("ci/all-values.yaml")).unwrap();
+        let config = &values[values.find("[[tokens]]").unwrap()..values.find("mirror:").unwrap()];
+        let file = self.api.dir().join("gateway.toml");
+        fs::write(&file, config.replace("default", "another")).unwrap();
+        self.api.helm(&format!(
+            "upgrade quipu --reuse-values --set-file=gateway.config={}",
+            file.display()
+        ));
+        let read = format!("{CURL} --retry 20 https://quipu-gateway:7300/v1/state/default/order");
+        assert!(self.sh(&read).contains("paid"));
+        let objects = self.mountable();
+        self.pod(GATEWAY).project(&objects);
+        wait_until("the grant is withdrawn", || {
+            self.shell.exec(&read).out.contains("forbidden")
+        });
+    }
+
+    /// Each program accepts the wildcard address, and stays alive without a network, so an outage restarts nothing.
+    fn run_each_pod_alone(&mut self) {
+        let contacts = NODES.map(|name| self.sh(&format!("echo $(quipu key show keys/{name}.key)@{name}:7400")));
+        self.api.helm(&format!(
+            "upgrade quipu --reuse-values --set=gateway.tlsSecret=,gateway.plainHttp=true,contacts={{{}}}",
+            contacts.join(",")
+        ));
+        let objects = self.mountable();
+        for (pod, manifest) in self.pods.iter_mut().zip(self.api.desired_pods()) {
+            (pod.manifest, pod.ip) = (manifest, WILDCARD.to_owned());
+            pod.recreate(&objects);
+            pod.wait_for(ALIVE);
+        }
+        assert!(!self.has_key_on_volume(NODES[0]), "the Secret has its key by now");
+        let node = self.pod(NODES[0]);
+        assert!(!node.passes("readinessProbe"));
+
+        let dockerfile = fs::read_to_string(chart().join("../../docker/Dockerfile")).unwrap();
+        let line = |start| dockerfile.lines().find_map(|line| line.strip_prefix(start)).unwrap();
+        let (variable, check) = (line("ENV "), line("    CMD "));
+        wait_until("the image's health check passes", || {
+            node.exec(&format!("{variable}; {check}")).code == Some(0)
+        });
+        node.exec(&format!("{}; {check}", variable.replace("livez", "readyz")))
+            .expect(1);
+        node.process().pause();
+        node.exec(&format!("{variable}; {check}")).expect(1);
+    }
+}
