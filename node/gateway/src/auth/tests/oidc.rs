@@ -1,0 +1,296 @@
+//! Tests with a scripted issuer. Node.js signs the tokens, so they share no code with the verifier.
+
+use std::process::Command;
+
+use base64ct::{Base64UrlUnpadded, Encoding as _};
+use futures_util::future::join_all;
+use jsonwebtoken::get_current_timestamp;
+use proptest::prelude::*;
+use quipu_testkit::{ScriptedServer, wait_for_async};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::*;
+
+const NOT_SIGNED: &str = "401 the token is not signed";
+const NOT_A_JWT: &str = "401 the token is not a JWT";
+const DISCOVERY: &str = "/.well-known/openid-configuration";
+
+struct Issuer {
+    server: ScriptedServer,
+    /// The answer for each path. A request for another path stalls.
+    answers: Arc<Mutex<HashMap<&'static str, String>>>,
+    dir: TempDir,
+}
+
+impl Issuer {
+    fn start() -> Option<Self> {
+        if quipu_testkit::find_program("node").is_none() {
+            quipu_testkit::skip("no Node.js");
+            return None;
+        }
+        let answers = Arc::<Mutex<HashMap<&str, String>>>::default();
+        let shared = Arc::clone(&answers);
+        let server = ScriptedServer::start(move |_, head| shared.lock().get(head.split(' ').nth(1)?).cloned()).unwrap();
+        let url = server.endpoint.clone();
+        let issuer = Self {
+            server,
+            answers,
+            dir: tempfile::tempdir().unwrap(),
+        };
+        issuer.serve(DISCOVERY, &json!({"issuer": url, "jwks_uri": format!("{url}/keys")}));
+        Some(issuer)
+    }
+
+    fn serve(&self, path: &'static str, body: &Value) {
+        self.answers
+            .lock()
+            .insert(path, ScriptedServer::answer(200, "", &body.to_string()));
+    }
+
+    /// Returns the public keys and the tokens. Each case says how its token differs from a valid one: see `sign.mjs`.
+    fn sign(&self, cases: &Value) -> (Vec<Value>, Vec<String>) {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tools/tests/oidc/sign.mjs");
+        let output = Command::new("node")
+            .args([script, &self.server.endpoint, &cases.to_string()])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        serde_json::from_slice(&output.stdout).unwrap()
+    }
+
+    fn gateway(&self, settings: &str) -> Authenticator {
+        let mut text = format!(
+            "[oidc]\nissuer = '{}'\naudience = 'gateway'\n{settings}",
+            self.server.endpoint
+        );
+        for (key, claims) in [
+            ("subject", "sub = 'app'"),
+            ("role", "'realm.roles' = 'payer', verified = 'true'"),
+            ("scope", "scope = 'pay'"),
+            ("team", "'example.org/team' = 'ops'"),
+        ] {
+            text.push_str(&format!("\n[[oidc.callers]]\nclaims = {{ {claims} }}\nkey = '/{key}'"));
+            text.push_str("\nnamespaces = ['usd']\naccess = 'write'");
+        }
+        let file = ConfigFile::in_dir(self.dir.path());
+        fs::write(file.path(), text).unwrap();
+        Authenticator::open(file, None).unwrap()
+    }
+
+    async fn check_cases(&self, cases: &[(Value, &str)]) {
+        let (keys, tokens) = self.sign(&cases.iter().map(|(case, _)| case.clone()).collect());
+        self.serve("/keys", &json!({"keys": keys}));
+        let auth = self.gateway("leeway_seconds = 300");
+        join_all(
+            tokens
+                .iter()
+                .zip(cases)
+                .map(|(token, (_, expected))| check_online(&auth, token, expected)),
+        )
+        .await;
+    }
+}
+
+/// Like [`check`], but retries after a 503, because a fetch can time out on a loaded machine.
+async fn check_online(auth: &Authenticator, token: &str, expected: &str) {
+    let attempt = || outcome(auth, token).map(|text| if text.starts_with("503") { Err(text) } else { Ok(text) });
+    let outcome = wait_for_async("the issuer's keys", attempt).await;
+    assert!(
+        outcome.starts_with(expected),
+        "expected {expected}, got {outcome}, for {token}"
+    );
+}
+
+#[tokio::test]
+async fn only_a_signature_by_a_signing_key_of_the_issuer_counts() {
+    let Some(issuer) = Issuer::start() else { return };
+    let mut cases = vec![
+        (json!({"header": {"kid": null}}), "200"),
+        (json!({"header": {"kid": null}, "tamper": true}), NOT_SIGNED),
+        (json!({"header": {"kid": "unknown"}}), NOT_SIGNED),
+        (json!({"header": {"alg": "none"}}), NOT_A_JWT),
+        (json!({"header": {"crit": ["x"], "x": 1}}), NOT_A_JWT),
+        (json!({"header": {"alg": "RS256"}}), NOT_SIGNED),
+        (json!({"alg": "HS256"}), NOT_A_JWT),
+        (json!({"alg": "RS256", "bits": 1024}), NOT_SIGNED),
+        (json!({"alg": "RS256", "jwk": {"alg": "PS256"}}), NOT_SIGNED),
+        (json!({"alg": "RS256", "jwk": {"alg": "RSA-OAEP"}}), NOT_SIGNED),
+        (
+            json!({"jwk": {"alg": "ES256", "use": "sig", "key_ops": ["verify"]}}),
+            "200",
+        ),
+        (json!({"jwk": {"use": "enc"}}), NOT_SIGNED),
+        (json!({"jwk": {"key_ops": ["encrypt"]}}), NOT_SIGNED),
+        (json!({"jwk": {"kty": "future"}}), NOT_SIGNED),
+        (json!({"jwk": {"x": "AA"}}), NOT_SIGNED),
+    ];
+    for alg in "RS256 RS384 RS512 PS256 PS384 PS512 ES256 ES384 EdDSA".split(' ') {
+        cases.extend([
+            (json!({"alg": alg}), "200"),
+            (json!({"alg": alg, "tamper": true}), NOT_SIGNED),
+        ]);
+    }
+    issuer.check_cases(&cases).await;
+}
+
+#[tokio::test]
+async fn claims_are_validated_and_select_the_first_matching_caller() {
+    let Some(issuer) = Issuer::start() else { return };
+    let (now, url) = (get_current_timestamp(), &issuer.server.endpoint);
+    let [subject, role, scope, team] = [
+        "app with /subject",
+        "b with /role",
+        "b with /scope",
+        "b\\n\\u{e9} with /team",
+    ]
+    .map(|caller| format!("200 oidc:{url}#{caller}"));
+    let cases = [
+        (json!({"scope": "pay", "aud": ["x", "gateway"]}), subject.as_str()),
+        (json!({"exp": now - 70, "nbf": now + 200}), &subject),
+        (json!({"exp": now - 301}), "401 the token has expired"),
+        (json!({"nbf": now + 3000}), "401 the token is not valid yet"),
+        (
+            json!({"iss": format!("{url}/")}),
+            "401 the token is from another issuer",
+        ),
+        (json!({"aud": "gateway2"}), "401 the token is for another audience"),
+        (json!({"aud": []}), "401 the token is for another audience"),
+        (json!({"exp": null}), "401 the token has no valid `exp`"),
+        (json!({"exp": "never"}), "401 the token has no valid `exp`"),
+        (json!({"iss": null}), "401 the token has no valid `iss`"),
+        (json!({"aud": null}), "401 the token has no valid `aud`"),
+        (json!({"sub": null, "scope": "pay"}), "401 the token has no valid `sub`"),
+        (json!({"sub": "a".repeat(256)}), "401 the token has no valid `sub`"),
+        (
+            json!({"sub": "b", "realm": {"roles": ["x", "payer"]}, "verified": true}),
+            &role,
+        ),
+        (
+            json!({"sub": "b", "realm": {"roles": ["payer"]}, "verified": false}),
+            "403",
+        ),
+        (json!({"sub": "b", "scope": "openid pay"}), &scope),
+        (json!({"sub": "b app", "scope": "payroll"}), "403"),
+        (json!({"sub": "b\né", "example.org/team": "ops"}), &team),
+    ];
+    issuer
+        .check_cases(&cases.map(|(claims, expected)| (json!({"claims": claims}), expected)))
+        .await;
+}
+
+#[tokio::test]
+async fn a_new_key_works_on_first_use_and_its_callers_share_one_fetch() {
+    let Some(issuer) = Issuer::start() else { return };
+    let (mut keys, tokens) = issuer.sign(&json!([{}, {"alg": "RS256"}, {"alg": "EdDSA", "header": {"kid": null}}]));
+    let modulus = Base64UrlUnpadded::decode_vec(keys[1]["n"].as_str().unwrap()).unwrap();
+    keys[1]["n"] = Base64UrlUnpadded::encode_string(&[vec![0], modulus].concat()).into();
+    issuer.serve("/keys", &json!({"keys": []}));
+    let auth = issuer.gateway("");
+    for (key, token) in keys.iter().zip(&tokens) {
+        issuer.serve("/keys", &json!({"keys": [key]}));
+        join_all((0..100).map(|_| check_online(&auth, token, "200"))).await;
+    }
+    check_online(&auth, &tokens[0], NOT_SIGNED).await;
+    assert!(issuer.server.requests().len() < 50);
+}
+
+#[tokio::test]
+async fn a_withdrawn_key_ends_the_streams_of_its_tokens() {
+    let Some(issuer) = Issuer::start() else { return };
+    let (keys, tokens) = issuer.sign(&json!([{}]));
+    issuer.serve("/keys", &json!({"keys": keys}));
+    let auth = issuer.gateway("refresh_seconds = 1");
+    check_online(&auth, &tokens[0], "200").await;
+    let stream = caller(&auth, &tokens[0]).await;
+    issuer.serve("/keys", &json!({"keys": []}));
+    wait_until_revoked(stream).await;
+}
+
+#[tokio::test]
+async fn a_cached_token_expires() {
+    let Some(issuer) = Issuer::start() else { return };
+    // A loaded machine may need a longer lifetime to use the token once.
+    for seconds in [1, 8, 64] {
+        let (keys, tokens) = issuer.sign(&json!([{"claims": {"exp": get_current_timestamp() + seconds}}]));
+        issuer.serve("/keys", &json!({"keys": keys}));
+        let auth = issuer.gateway("leeway_seconds = 0");
+        if let Ok(stream) = call_with(&auth, &[&format!("Bearer {}", tokens[0])]).await {
+            wait_until_revoked(stream).await;
+            return check(&auth, &tokens[0], "401 the token has expired").await;
+        }
+    }
+    panic!("no token was accepted");
+}
+
+#[tokio::test]
+async fn a_stalled_issuer_delays_only_tokens_with_unknown_keys() {
+    let Some(issuer) = Issuer::start() else { return };
+    let (keys, tokens) = issuer.sign(&json!([{}, {}]));
+    issuer.serve("/keys", &json!({"keys": [keys[0]]}));
+    let auth = issuer.gateway("");
+    check_online(&auth, &tokens[0], "200").await;
+    issuer.answers.lock().remove("/keys");
+    tokio::join!(check(&auth, &tokens[1], "503"), async {
+        let added = add(&auth.0.file, "a", "usd", Access::Read);
+        for token in [&added, &tokens[0]] {
+            check(&auth, token, "200").now_or_never().expect("it must not wait");
+        }
+    });
+    issuer.serve("/keys", &json!({"keys": keys}));
+    check_online(&auth, &tokens[1], "200").await;
+}
+
+#[tokio::test]
+async fn keys_outlast_a_failing_issuer_by_a_day() {
+    let Some(issuer) = Issuer::start() else { return };
+    let (keys, tokens) = issuer.sign(&json!([{}, {}]));
+    issuer.serve("/keys", &json!({"keys": [keys[0]]}));
+    let auth = issuer.gateway("");
+    check_online(&auth, &tokens[0], "200").await;
+    issuer.serve("/keys", &json!("maintenance"));
+    check(&auth, &tokens[1], "503").await;
+    check(&auth, &tokens[0], "200").await;
+    let cache = auth.policy().oidc.as_ref().unwrap().keys.clone();
+    let has_keys_after = |hours| cache.current(Instant::now() + Duration::from_hours(hours)).is_some();
+    assert_eq!([23, 24].map(has_keys_after), [true, false]);
+}
+
+#[tokio::test]
+async fn oversized_redirected_and_foreign_documents_are_not_used() {
+    let case = async |fault| {
+        let Some(issuer) = Issuer::start() else { return };
+        let (keys, tokens) = issuer.sign(&json!([{}]));
+        let (good, url) = (json!({"keys": keys}), format!("{}/good", issuer.server.endpoint));
+        issuer.serve("/good", &good);
+        let redirect = ScriptedServer::answer(302, "Location: /good\r\n", &good.to_string());
+        match fault {
+            "bytes" => issuer.serve("/keys", &json!({"keys": keys, "padding": " ".repeat(256 * 1024)})),
+            "keys" => issuer.serve("/keys", &json!({"keys": vec![&keys[0]; 65]})),
+            "issuer" => issuer.serve(DISCOVERY, &json!({"issuer": url, "jwks_uri": url})),
+            _ => drop(issuer.answers.lock().insert("/keys", redirect)),
+        }
+        check(&issuer.gateway(""), &tokens[0], "503").await;
+        check_online(&issuer.gateway(&format!("jwks_uri = '{url}'")), &tokens[0], "200").await;
+    };
+    join_all(["bytes", "keys", "issuer", "redirect"].map(case)).await;
+}
+
+#[tokio::test]
+async fn no_changed_token_is_accepted() {
+    let Some(issuer) = Issuer::start() else { return };
+    let (keys, tokens) = issuer.sign(&json!([{}]));
+    issuer.serve("/keys", &json!({"keys": keys}));
+    let (auth, token) = (issuer.gateway(""), &tokens[0]);
+    check_online(&auth, token, "200").await;
+    let (damage, mut runner) = (
+        (0..token.len(), "[-_.a-zA-Z0-9]|[!-~é]{0,4}"),
+        prop::test_runner::TestRunner::default(),
+    );
+    let changed = (0..256).map(|_| {
+        let (at, text) = prop::strategy::ValueTree::current(&damage.new_tree(&mut runner).unwrap());
+        [&token[..at], &text, &token[at + 1..]].concat()
+    });
+    let changed = Vec::from_iter(changed.filter(|changed| changed != token));
+    join_all(changed.iter().map(|changed| check_online(&auth, changed, "401"))).await;
+}

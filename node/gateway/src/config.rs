@@ -1,0 +1,240 @@
+//! The format of `gateway.toml`: who may call the gateway, and what each caller may do.
+//!
+//! The file holds only the SHA-256 of a token, so reading it gives no access. Errors do not quote its lines either,
+//! because an operator may have pasted a token there by mistake.
+
+mod file;
+
+use std::collections::{BTreeMap, HashSet};
+use std::fmt;
+use std::net::IpAddr;
+
+use quipu_ledger::operation::Namespace;
+use reqwest::Url;
+use serde::{Deserialize, Serialize};
+
+pub use self::file::{ConfigError, ConfigFile};
+pub(crate) use self::file::{FileVersion, development_token};
+
+/// The entry of `namespaces` that stands for every namespace.
+pub(crate) const ALL_NAMESPACES: &str = "*";
+const MAX_NAME_BYTES: usize = 64;
+const MAX_REFRESH_SECONDS: u64 = 3600;
+const MAX_LEEWAY_SECONDS: u64 = 300;
+
+/// The contents of the file.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Config {
+    pub(crate) tokens: Vec<StaticToken>,
+    pub(crate) oidc: Option<OidcSettings>,
+    pub(crate) reads: crate::reads::ReadSettings,
+}
+
+/// What a caller may do in its namespaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Access {
+    /// Read values and events.
+    Read,
+    /// Read, and have transactions signed.
+    Write,
+}
+
+impl fmt::Display for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// A caller's permissions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Grant {
+    /// The member key that signs for the caller: `agent:KEY`, or a path relative to the configuration file.
+    pub key: String,
+    /// The namespaces that the caller may use, or `*` for all.
+    pub namespaces: Vec<String>,
+    /// What the caller may do in them.
+    pub access: Access,
+    /// The caller's rate limit, if it is not the default. 0 disables the limit.
+    pub requests_per_second: Option<u32>,
+}
+
+/// An entry of `[[tokens]]`.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct StaticToken {
+    /// The caller's identity. Entries may share it, so that a token can be replaced without a gap.
+    pub(crate) name: String,
+    #[serde(serialize_with = "hex::serialize", deserialize_with = "read_hash")]
+    pub(crate) sha256: TokenHash,
+    #[serde(flatten)]
+    pub(crate) grant: Grant,
+}
+
+/// The `[oidc]` section.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct OidcSettings {
+    pub(crate) issuer: String,
+    pub(crate) audience: String,
+    /// The address of the key set. By default, the issuer's discovery document names it.
+    pub(crate) jwks_uri: Option<String>,
+    /// How often the key set is fetched, and so how long a key stays valid after the issuer has withdrawn it.
+    #[serde(default = "seconds::<300>")]
+    pub(crate) refresh_seconds: u64,
+    /// How far the clocks of the issuer and the gateway may differ.
+    #[serde(default = "seconds::<5>")]
+    pub(crate) leeway_seconds: u64,
+    #[serde(default)]
+    pub(crate) callers: Vec<OidcCaller>,
+}
+
+/// An entry of `[[oidc.callers]]`, which applies to a token that has all of `claims`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct OidcCaller {
+    pub(crate) claims: BTreeMap<String, String>,
+    #[serde(flatten)]
+    pub(crate) grant: Grant,
+}
+
+/// The SHA-256 of a token. Tokens are long and random, so they need neither a salt nor a slow hash.
+pub(crate) type TokenHash = [u8; 32];
+
+pub(crate) fn hash_token(token: &str) -> TokenHash {
+    let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+    digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+fn read_hash<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<TokenHash, D::Error> {
+    let expected = "`sha256` must be the token's SHA-256 in 64 hex digits, not the token itself";
+    hex::deserialize(deserializer).map_err(|_| serde::de::Error::custom(expected))
+}
+
+const fn seconds<const N: u64>() -> u64 {
+    N
+}
+
+impl Config {
+    fn parse(text: &str) -> Result<Self, String> {
+        let config: Self = toml::from_str(text).map_err(|error| describe_without_values(&error, text))?;
+        let mut hashes = HashSet::new();
+        for (number, token) in (1..).zip(&config.tokens) {
+            let is_new = hashes.insert(token.sha256);
+            token
+                .validate()
+                .and(ensure(is_new, "an earlier entry has the same `sha256`"))
+                .map_err(|reason| format!("entry {number} of [[tokens]]: {reason}"))?;
+        }
+        if let Some(oidc) = &config.oidc {
+            oidc.validate().map_err(|reason| format!("[oidc]: {reason}"))?;
+        }
+        Ok(config)
+    }
+
+    pub(crate) fn grants_mut(&mut self) -> impl Iterator<Item = &mut Grant> {
+        let callers = self.oidc.iter_mut().flat_map(|oidc| &mut oidc.callers);
+        let tokens = self.tokens.iter_mut().map(|token| &mut token.grant);
+        tokens.chain(callers.map(|caller| &mut caller.grant))
+    }
+}
+
+impl Grant {
+    /// A grant with the default rate limit.
+    #[must_use]
+    pub const fn new(key: String, namespaces: Vec<String>, access: Access) -> Self {
+        Self {
+            key,
+            namespaces,
+            access,
+            requests_per_second: None,
+        }
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        ensure(!self.key.is_empty(), "`key` must name a key file, or agent:KEY")?;
+        let are_names = !self.namespaces.is_empty() && self.namespaces.iter().all(|name| Namespace::new(name).is_ok());
+        ensure(
+            are_names || self.namespaces == [ALL_NAMESPACES],
+            "`namespaces` must list whole names (a-z, 0-9, '-', '_', '.'), or only \"*\" for all",
+        )
+    }
+}
+
+impl StaticToken {
+    fn validate(&self) -> Result<(), String> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._@-".contains(&byte);
+        ensure(
+            (1..=MAX_NAME_BYTES).contains(&self.name.len()) && self.name.bytes().all(is_allowed),
+            format!("a token's name has 1 to {MAX_NAME_BYTES} characters from A-Z, a-z, 0-9, '.', '_', '@', '-'"),
+        )?;
+        ensure(self.sha256 != hash_token(""), "`sha256` is the hash of an empty token")?;
+        self.grant.validate()
+    }
+}
+
+impl OidcSettings {
+    fn validate(&self) -> Result<(), String> {
+        secure_url("issuer", &self.issuer)?;
+        ensure(
+            !self.issuer.contains(['?', '#']),
+            "`issuer` cannot have a query or a fragment",
+        )?;
+        if let Some(url) = &self.jwks_uri {
+            secure_url("jwks_uri", url)?;
+        }
+        ensure(!self.audience.is_empty(), "`audience` cannot be empty")?;
+        ensure(
+            (1..=MAX_REFRESH_SECONDS).contains(&self.refresh_seconds),
+            format!("`refresh_seconds` must be from 1 to {MAX_REFRESH_SECONDS}"),
+        )?;
+        ensure(
+            self.leeway_seconds <= MAX_LEEWAY_SECONDS,
+            format!("`leeway_seconds` must be at most {MAX_LEEWAY_SECONDS}"),
+        )?;
+        (1..).zip(&self.callers).try_for_each(|(number, caller)| {
+            let is_selective = !caller.claims.is_empty() && !caller.claims.values().any(String::is_empty);
+            ensure(
+                is_selective,
+                "`claims` needs claims with values, such as { sub = \"billing\" }",
+            )
+            .and(caller.grant.validate())
+            .map_err(|reason| format!("entry {number} of [[oidc.callers]]: {reason}"))
+        })
+    }
+}
+
+/// Parses an address from which keys may be trusted. It appears in the log, so it cannot have a password.
+pub(crate) fn secure_url(field: &str, text: &str) -> Result<Url, String> {
+    Url::parse(text)
+        .ok()
+        .filter(|url| url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url)))
+        .filter(|url| url.username().is_empty() && url.password().is_none())
+        .ok_or_else(|| format!("`{field}` must be an https:// URL without credentials; http:// is only for loopback"))
+}
+
+pub(crate) fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
+fn ensure(condition: bool, reason: impl Into<String>) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(reason.into()) }
+}
+
+/// Describes an error by its line number. Serde puts a misplaced string in double quotes, so that part is cut out.
+fn describe_without_values(error: &toml::de::Error, text: &str) -> String {
+    let before = error.span().and_then(|span| text.get(..span.start));
+    let line = before.unwrap_or_default().split('\n').count();
+    let message = error.message().replace(char::is_control, " ");
+    match (message.split_once(" \""), message.rsplit_once('"')) {
+        (Some((start, _)), Some((_, end))) => format!("line {line}: {start}{end}"),
+        _ => format!("line {line}: {message}"),
+    }
+}
+
+#[cfg(test)]
+mod tests;
