@@ -8,6 +8,8 @@ pub mod connector;
 pub mod frame;
 pub mod quic;
 pub mod resolve;
+#[doc(hidden)]
+pub mod roots;
 mod runtime;
 pub mod tls;
 
