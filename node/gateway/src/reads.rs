@@ -1,0 +1,209 @@
+//! The reads of the node's HTTP API, limited to the caller's namespaces.
+//!
+//! A node builds its answers from its store, so the gateway forwards a read to a node instead of building it again.
+//! Only the routes in [`ROUTES`] are forwarded: a route that a later node adds stays closed until it is listed there.
+
+mod events;
+mod nodes;
+mod reader;
+mod settings;
+mod sharded;
+mod target;
+mod visibility;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::Response;
+use axum::routing::get;
+use quipu_node::api::http::shared::{MemoryReservation, Params, Problem, node_document};
+use utoipa::PartialSchema as _;
+use utoipa::openapi::path::{ParameterBuilder, ParameterIn};
+use utoipa::openapi::{HttpMethod, OpenApi, Required};
+
+use self::reader::Reader;
+pub(crate) use self::settings::{ReadSettings, Upstreams};
+use self::target::Target;
+use self::visibility::Visibility;
+use crate::auth::Caller;
+use crate::config::Access;
+use crate::state::Gateway;
+
+/// What a route returns, which decides who may call it and where it is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Value,
+    Scan,
+    History,
+    /// A proof also shows the neighbouring keys, which may be in any namespace.
+    Proof,
+    /// Other data of the namespace in the path.
+    Records,
+    /// A transaction or its receipt.
+    Transaction,
+    Events,
+    /// Facts about the network, without keys or values.
+    Network,
+    /// Data of any namespace.
+    Ledger,
+}
+
+const ROUTES: [(&str, Kind); 29] = [
+    ("/v1/state/{namespace}", Kind::Scan),
+    ("/v1/state/{namespace}/{*key}", Kind::Value),
+    ("/v1/history/{namespace}/{*key}", Kind::History),
+    ("/v1/proof/{namespace}/{*key}", Kind::Proof),
+    ("/v1/owners/{namespace}/{*key}", Kind::Records),
+    ("/v1/assets/{namespace}", Kind::Records),
+    ("/v1/assets/{namespace}/{asset}", Kind::Records),
+    ("/v1/assets/{namespace}/{asset}/accounts", Kind::Records),
+    ("/v1/assets/{namespace}/{asset}/accounts/{account}", Kind::Records),
+    (
+        "/v1/assets/{namespace}/{asset}/accounts/{account}/statement",
+        Kind::Records,
+    ),
+    ("/v1/assets/{namespace}/{asset}/holds", Kind::Records),
+    ("/v1/instructions/{namespace}/{owner}/{id}", Kind::Records),
+    ("/v1/rules/{namespace}", Kind::Records),
+    ("/v1/shards/{namespace}", Kind::Records),
+    ("/v1/shards/{namespace}/keys", Kind::Records),
+    ("/v1/transactions/{id}", Kind::Transaction),
+    ("/v1/transactions/{id}/receipt", Kind::Transaction),
+    ("/v1/events", Kind::Events),
+    ("/v1/network", Kind::Network),
+    ("/v1/governance", Kind::Network),
+    ("/v1/status", Kind::Network),
+    ("/v1/nodes", Kind::Network),
+    ("/v1/links", Kind::Network),
+    ("/v1/blocks", Kind::Network),
+    ("/v1/blocks/{block}", Kind::Ledger),
+    ("/v1/transactions", Kind::Ledger),
+    ("/v1/assets", Kind::Ledger),
+    ("/v1/intents", Kind::Ledger),
+    ("/v1/intents/{id}", Kind::Ledger),
+];
+
+impl Kind {
+    const fn needs_all_namespaces(self) -> bool {
+        matches!(self, Self::Proof | Self::Ledger)
+    }
+
+    /// What the parameter `shard` does, if the route has it.
+    const fn shard_parameter(self) -> Option<&'static str> {
+        match self {
+            Self::History => Some("The name or network id of a shard; default: the one that has the key now"),
+            Self::Transaction => Some("The name or network id of a shard; default: all are searched"),
+            Self::Events => Some("The name or network id of a shard; required if `namespace` is sharded"),
+            _ => None,
+        }
+    }
+}
+
+pub(crate) fn routes() -> Router<Gateway> {
+    ROUTES.into_iter().fold(Router::new(), |router, (path, kind)| {
+        let handler = move |State(gateway), caller, memory, params, uri, headers| {
+            serve(kind, gateway, caller, memory, params, (uri, headers))
+        };
+        router.route(path, get(handler))
+    })
+}
+
+/// The node's description of the forwarded routes, with what the gateway does differently.
+pub(crate) fn document() -> OpenApi {
+    let mut document = node_document();
+    let mut described = std::mem::take(&mut document.paths.paths);
+    for (path, kind) in ROUTES {
+        let path = path.replace('*', "");
+        let Some(mut operation) = described.remove(&path).and_then(|item| item.get) else {
+            continue;
+        };
+        if matches!(kind, Kind::Value | Kind::Scan | Kind::History) {
+            operation.description = Some("Keys of a sharded namespace are plain keys, without a bucket.".to_owned());
+        }
+        if kind.needs_all_namespaces() {
+            let description = operation.description.get_or_insert_default();
+            description.insert_str(0, "Needs a token for all namespaces.\n\n");
+        }
+        if let Some(description) = kind.shard_parameter() {
+            let shard = ParameterBuilder::new().name("shard").parameter_in(ParameterIn::Query);
+            let shard = shard.required(Required::False).description(Some(description));
+            let shard = shard.schema(Some(String::schema())).build();
+            operation.parameters.get_or_insert_default().push(shard.into());
+        }
+        document
+            .paths
+            .add_path_operation(path, vec![HttpMethod::Get], operation);
+    }
+    document
+}
+
+async fn serve(
+    kind: Kind,
+    gateway: Gateway,
+    caller: Caller,
+    memory: MemoryReservation,
+    mut params: Params,
+    (uri, headers): (Uri, HeaderMap),
+) -> Result<Response, Problem> {
+    if kind.needs_all_namespaces() {
+        caller.require_all(Access::Read)?;
+    }
+    let namespace = match kind {
+        Kind::Events => events::take_namespace(&mut params)?,
+        Kind::Transaction | Kind::Network | Kind::Ledger => None,
+        _ => Some(params.dotted_namespace(2)?),
+    };
+    let member = gateway.member(caller.key()).await?;
+    let mut reader = Reader {
+        nodes: gateway.upstreams.own.clone(),
+        target: Target::new(&uri, &headers, params.raw),
+        visibility: Visibility::new(caller, member),
+        gateway,
+        memory,
+    };
+    let mut has_shard = false;
+    if kind.shard_parameter().is_some()
+        && let Some(name) = params.take_bytes("shard")?
+    {
+        reader.target.remove_parameter("shard");
+        reader.select_shard(&String::from_utf8_lossy(&name)).await?;
+        has_shard = true;
+    }
+    if let Some(namespace) = &namespace {
+        reader.visibility.require(namespace).await?;
+        if kind != Kind::Records
+            && let Some(shards) = reader.shards(namespace).await?
+        {
+            match kind {
+                Kind::Value => return sharded::value(&shards, params, reader.memory).await,
+                Kind::Scan => return sharded::scan(&shards, params, reader.memory).await,
+                Kind::Proof => return sharded::proof(&shards, params, reader.memory).await,
+                Kind::History => return sharded::history(&shards, params, reader, has_shard).await,
+                _ if has_shard => {}
+                _ => return Err(reader.shard_required().await?),
+            }
+        }
+    }
+    let mut answer = reader.fetch().await?;
+    if kind == Kind::Transaction && !has_shard && answer.status == StatusCode::NOT_FOUND {
+        answer = reader.search_shards().await?.unwrap_or(answer);
+    }
+    if let Some(stream) = answer.stream.take() {
+        return Ok(events::relay(reader, stream));
+    }
+    if answer.status == StatusCode::OK {
+        match kind {
+            Kind::Transaction if uri.path().ends_with("/receipt") => {
+                reader.visibility.require_receipt(&answer.body).await?;
+            }
+            Kind::Transaction if params.raw => reader.visibility.require_signed(&answer.body).await?,
+            Kind::Transaction => {
+                let visible = reader.visibility.transaction(&answer.body).await?;
+                answer.body = visible.ok_or_else(visibility::foreign_transaction)?;
+            }
+            Kind::History | Kind::Network => answer.body = reader.visibility.listing(&answer.body).await?,
+            _ => {}
+        }
+    }
+    answer.into_response(reader.memory)
+}

@@ -1,0 +1,145 @@
+//! Relays a node's event stream, and continues it on another node if it breaks.
+//!
+//! Only whole events are relayed, and the next node resumes after the last of them, so the subscriber sees no gap and no
+//! duplicate. If no node continues, the stream ends, and the subscriber gets the cause when it reconnects.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::{StreamExt as _, stream};
+use quipu_ledger::operation::Namespace;
+use quipu_node::api::http::shared::{Params, Problem};
+use tokio::time::{sleep, timeout};
+
+use super::nodes::{OpenStream, RETRY_PAUSE};
+use super::reader::Reader;
+
+/// A node sends a keep-alive every 15 seconds.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Several times the JSON of the largest transaction.
+const MAX_EVENT_BYTES: usize = 8 * 1024 * 1024;
+
+pub(super) fn take_namespace(params: &mut Params) -> Result<Option<Namespace>, Problem> {
+    let name = params.take_bytes("namespace")?;
+    let namespace = name.map(|name| Namespace::new(String::from_utf8_lossy(&name)));
+    namespace
+        .transpose()
+        .map_err(|error| Problem::invalid(error.to_string()))
+}
+
+/// The response ends when the caller's token expires or is revoked, and when the gateway stops.
+pub(super) fn relay(reader: Reader, source: OpenStream) -> Response {
+    let (caller, mut stopping) = (reader.visibility.caller.clone(), reader.gateway.stopping.clone());
+    let end = async move {
+        tokio::select! {
+            () = caller.revoked() => {}
+            _ = stopping.wait_for(|is_stopping| *is_stopping) => {}
+        }
+    };
+    let partial = Vec::new();
+    let chunks = stream::unfold(
+        Relay {
+            reader,
+            source,
+            partial,
+        },
+        |mut relay| async move { Some((Ok::<_, Infallible>(relay.next().await?), relay)) },
+    );
+    let headers = [("content-type", "text/event-stream"), ("x-accel-buffering", "no")];
+    (headers, Body::from_stream(chunks.take_until(end))).into_response()
+}
+
+struct Relay {
+    reader: Reader,
+    source: OpenStream,
+    /// The beginning of an event whose end has not arrived.
+    partial: Vec<u8>,
+}
+
+impl Relay {
+    async fn next(&mut self) -> Option<Vec<u8>> {
+        loop {
+            let chunk = match timeout(SILENCE_TIMEOUT, self.source.response.chunk()).await {
+                Ok(Ok(Some(chunk))) if self.partial.len() < MAX_EVENT_BYTES => chunk,
+                _ => return self.reopen().await,
+            };
+            self.reader
+                .memory
+                .resize(self.partial.len().saturating_add(chunk.len()))
+                .ok()?;
+            if let Some(events) = take_whole_events(&mut self.partial, &chunk) {
+                return self.filter(&String::from_utf8_lossy(&events)).await;
+            }
+        }
+    }
+
+    /// Moves to the next node, and returns a keep-alive.
+    async fn reopen(&mut self) -> Option<Vec<u8>> {
+        self.partial.clear();
+        sleep(RETRY_PAUSE).await;
+        self.reader.nodes.leave(&self.source);
+        if !self.reader.target.has_position() {
+            return None;
+        }
+        self.source = self.reader.fetch().await.ok()?.stream?;
+        Some(b":\n\n".to_vec())
+    }
+
+    async fn filter(&mut self, events: &str) -> Option<Vec<u8>> {
+        let mut output = Vec::new();
+        for event in events.split_terminator("\n\n") {
+            let field = |prefix| event.lines().find_map(|line| line.strip_prefix(prefix));
+            let Some(id) = field("id: ") else {
+                output.extend_from_slice(b":\n\n");
+                continue;
+            };
+            let (name, data) = (
+                field("event: ").unwrap_or_default(),
+                field("data: ").unwrap_or_default(),
+            );
+            let data = match name {
+                "transaction" => self.reader.visibility.transaction(data.as_bytes()).await.ok()?,
+                "block" => Some(data.into()),
+                _ => None,
+            };
+            match data {
+                Some(data) => output.extend(format!("event: {name}\nid: {id}\ndata: ").bytes().chain(data)),
+                // An id without data only advances the subscriber's position.
+                None => output.extend(format!("id: {id}").bytes()),
+            }
+            output.extend_from_slice(b"\n\n");
+            self.reader.target.resume_after(id.parse().ok()?);
+        }
+        Some(output)
+    }
+}
+
+/// Appends `chunk` to `partial`, and removes the events that are complete now.
+fn take_whole_events(partial: &mut Vec<u8>, chunk: &[u8]) -> Option<Vec<u8>> {
+    partial.extend_from_slice(chunk);
+    let mut new_pairs = partial.windows(2).rev().take(chunk.len());
+    let rest = new_pairs.position(|pair| pair == b"\n\n")?;
+    let rest = partial.split_off(partial.len().saturating_sub(rest));
+    Some(std::mem::replace(partial, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn only_whole_events_are_taken(whole in "((.{1,9}\n){1,3}\n){0,5}", rest in "(.{1,9}\n?)?", size in 1..20_usize) {
+            let (mut partial, mut taken) = (Vec::new(), Vec::new());
+            for chunk in format!("{whole}{rest}").as_bytes().chunks(size) {
+                taken.extend(take_whole_events(&mut partial, chunk));
+            }
+            prop_assert!(taken.iter().all(|events| events.ends_with(b"\n\n")));
+            prop_assert_eq!((taken.concat(), partial), (whole.into_bytes(), rest.into_bytes()));
+        }
+    }
+}

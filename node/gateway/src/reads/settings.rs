@@ -1,0 +1,137 @@
+//! The `[reads]` section of the configuration, and the HTTP clients that are made from it.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, HeaderValue, header};
+use parking_lot::Mutex;
+use quipu_client::transport::roots;
+use quipu_crypto::id::NetworkId;
+use quipu_ledger::link::Contact;
+use reqwest::{Client, Url, redirect};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use serde::Deserialize;
+
+use super::nodes::Nodes;
+use crate::server::Settings;
+
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Below the 15 seconds after which a node closes an idle connection.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How to reach the HTTP API of a ledger's nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ReadSettings {
+    urls: Vec<String>,
+    /// Holds the token that those nodes require.
+    token_file: Option<PathBuf>,
+    /// The certificates to trust instead of the system's, in PEM.
+    ca: Option<PathBuf>,
+    /// The same for other shards, by name or network id.
+    shards: BTreeMap<String, Self>,
+}
+
+/// The HTTP APIs of the gateway's ledger and of the other shards.
+pub(crate) struct Upstreams {
+    pub(super) own: Arc<Nodes>,
+    shards: BTreeMap<String, (Client, Vec<String>)>,
+    /// For the URLs in a link, which the gateway's operator has not chosen, and which therefore get no token.
+    anonymous: Client,
+    shard_nodes: Mutex<BTreeMap<NetworkId, Arc<Nodes>>>,
+}
+
+impl Upstreams {
+    /// Reads the files that `settings` names, relative to `dir`.
+    pub(crate) fn open(mut settings: ReadSettings, dir: &Path, gateway: &Settings) -> Result<Self, String> {
+        if settings.urls.is_empty() {
+            settings.urls = gateway.node_urls.clone();
+        }
+        let mut shards = BTreeMap::new();
+        for (name, shard) in &settings.shards {
+            if shard.urls.is_empty() || !shard.shards.is_empty() {
+                return Err(format!("[reads.shards.{name}] needs `urls`, and takes no `shards`"));
+            }
+            let client = shard
+                .client(dir)
+                .map_err(|error| format!("[reads.shards.{name}]: {error}"))?;
+            shards.insert(name.clone(), (client, shard.urls.clone()));
+        }
+        let client = settings.client(dir).map_err(|error| format!("[reads]: {error}"))?;
+        settings.token_file = None;
+        Ok(Self {
+            anonymous: settings.client(dir)?,
+            own: Nodes::new(gateway.network, &client, &settings.urls, "reads".to_owned()),
+            shards,
+            shard_nodes: Mutex::default(),
+        })
+    }
+
+    pub(super) fn shard(&self, network: NetworkId, link: &Contact) -> Arc<Nodes> {
+        let configured = self
+            .shards
+            .get(&network.to_string())
+            .or(self.shards.get(link.name.as_str()));
+        let (client, urls) = configured.map_or((&self.anonymous, &link.urls), |(client, urls)| (client, urls));
+        let mut known = self.shard_nodes.lock();
+        known.retain(|other, nodes| *other != network || nodes.urls().eq(urls));
+        let nodes = || Nodes::new(network, client, urls, format!("reads.shards.{}", link.name));
+        Arc::clone(known.entry(network).or_insert_with(nodes))
+    }
+}
+
+impl ReadSettings {
+    fn client(&self, dir: &Path) -> Result<Client, String> {
+        if !self.urls.iter().all(|url| is_base_url(url)) {
+            return Err("each of `urls` must be like https://HOST:PORT, without a user or a query".to_owned());
+        }
+        let mut headers = HeaderMap::new();
+        if let Some(file) = &self.token_file {
+            let value = [b"Bearer ", read(&dir.join(file))?.trim_ascii()].concat();
+            let mut value = HeaderValue::from_bytes(&value).map_err(|_| "`token_file` must hold one line")?;
+            value.set_sensitive(true);
+            headers.insert(header::AUTHORIZATION, value);
+        }
+        let tls = match &self.ca {
+            Some(file) => {
+                let pem = read(&dir.join(file))?;
+                let trusted = roots::trusting(CertificateDer::pem_slice_iter(&pem).flatten().collect());
+                trusted.map_err(|_| format!("{} has no certificate in PEM", file.display()))?
+            }
+            // A machine without certificates can still use plain HTTP.
+            None => roots::trusting(rustls_native_certs::load_native_certs().certs)
+                .unwrap_or_else(|_| roots::trusting_none()),
+        };
+        Client::builder()
+            .tls_backend_preconfigured(tls)
+            .default_headers(headers)
+            .redirect(redirect::Policy::none())
+            .no_proxy()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .build()
+            .map_err(|error| error.to_string())
+    }
+}
+
+fn is_base_url(text: &str) -> bool {
+    !text.contains(['@', '?', '#']) && Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    let mut bytes = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
+    match read {
+        Ok(length) if u64::try_from(length) == Ok(MAX_FILE_BYTES) => {
+            Err(format!("{} must be below 1 MiB", path.display()))
+        }
+        Ok(_) => Ok(bytes),
+        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
+    }
+}

@@ -1,0 +1,159 @@
+//! Reads of a sharded namespace by plain keys. A node knows only its own stored keys, so the Rust client routes these.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use quipu_client::ReadError;
+use quipu_client::linked::{LinkedError, Shards};
+use quipu_ledger::proof::StateQuery;
+use quipu_ledger::range::KeyRange;
+use quipu_ledger::shard::stored_key;
+use quipu_ledger::state::StateKey;
+use quipu_node::api::http::shared::{Digest, MemoryReservation, NOT_FOUND, Number, Params, Problem};
+use quipu_node::api::http::view::{EntryView, Text};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::reader::Reader;
+use super::visibility::parse;
+use crate::reply;
+
+/// Limits of a page. The first bounds the memory for merging, because a value can have 128 KiB.
+const MAX_PAGE_ENTRIES: usize = 100;
+const MAX_PAGE_BYTES: usize = 2 * 1024 * 1024;
+
+/// The node's view of a value, with the shard to which its heights refer.
+#[derive(Serialize)]
+struct ValueView {
+    #[serde(flatten)]
+    entry: EntryView,
+    height: Number,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    in_doubt: Option<Digest>,
+    shard: String,
+}
+
+pub(super) async fn value(shards: &Shards, mut params: Params, memory: MemoryReservation) -> Result<Response, Problem> {
+    let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
+    params.reject_unknown()?;
+    let (namespace, key) = (shards.namespace(), params.segment(3, "key")?);
+    let (entry, ledger, height) = shards.get(key, at, consistency).await.map_err(problem)?;
+    let holder = match at {
+        Some(_) => None,
+        None => ledger.lock_holder(namespace, &stored_key(key)).await.map_err(problem)?,
+    };
+    let Some(entry) = entry else {
+        let detail = format!("the key has no value after block {height} of shard '{}'", ledger.name);
+        return Err(Problem::new(NOT_FOUND, detail).with_lock_holder(holder));
+    };
+    if params.raw {
+        let (height, version) = (
+            ("quipu-height", height.to_string()),
+            ("quipu-version", entry.version.to_string()),
+        );
+        return match holder {
+            Some(id) => memory.raw(entry.value, [height, version, ("quipu-in-doubt", id.to_string())]),
+            None => memory.raw(entry.value, [height, version]),
+        };
+    }
+    memory.json(&ValueView {
+        entry: EntryView::new(namespace.as_str(), &entry),
+        height: height.into(),
+        in_doubt: holder.map(Digest::from),
+        shard: ledger.name,
+    })
+}
+
+pub(super) async fn scan(shards: &Shards, mut params: Params, memory: MemoryReservation) -> Result<Response, Problem> {
+    let mut range = KeyRange::new(
+        shards.namespace().clone(),
+        params.take_bytes("prefix")?.unwrap_or_default(),
+    );
+    (range.end, range.reverse) = (
+        params.take_bytes("end")?,
+        params.take_parsed("reverse")?.unwrap_or(false),
+    );
+    let after = params.take_bytes("after")?.map(hex::decode).transpose();
+    let after = after.map_err(|_| Problem::invalid("'after' must be the `next` of the previous page"))?;
+    let limit = usize::try_from(params.take_limit()?).unwrap_or(1).min(MAX_PAGE_ENTRIES);
+    let consistency = params.take_consistency()?;
+    reject_rest(&mut params, "at")?;
+    let listing = shards
+        .scan(&range, after.as_deref(), limit, consistency)
+        .await
+        .map_err(problem)?;
+    let (mut entries, mut next, mut bytes) = (Vec::new(), listing.next, 0_usize);
+    for (_, entry) in listing.items {
+        entries.push(EntryView::new(shards.namespace().as_str(), &entry));
+        bytes = bytes.saturating_add(entry.value.len());
+        if bytes >= MAX_PAGE_BYTES {
+            next = Some(entry.key);
+            break;
+        }
+    }
+    // Shards have no common height.
+    memory.json(&json!({"entries": entries, "next": next.map(hex::encode), "height": "0", "namespace_exists": true}))
+}
+
+pub(super) async fn proof(shards: &Shards, mut params: Params, memory: MemoryReservation) -> Result<Response, Problem> {
+    let at = params.take_parsed("at")?;
+    reject_rest(&mut params, "max_age")?;
+    let query = StateQuery::Key(StateKey::new(shards.namespace(), params.segment(3, "key")?));
+    let proven = match shards.prove(&query, at, 1).await {
+        Err(LinkedError::NotServed) if at.is_some() => None,
+        proven => proven.map_err(problem)?,
+    };
+    let (proof, ledger) = proven.ok_or_else(|| Problem::invalid("the key's shard did not serve it at that height"))?;
+    memory.raw(proof.encode(), [("quipu-shard", ledger.name)])
+}
+
+/// The versions that one shard has: the one that `reader` is directed to if `has_shard`, or else the key's.
+pub(super) async fn history(
+    shards: &Shards,
+    mut params: Params,
+    mut reader: Reader,
+    has_shard: bool,
+) -> Result<Response, Problem> {
+    let consistency = params.take_consistency()?;
+    let key = params.segment(3, "key")?;
+    if !has_shard {
+        let (_, ledger, _) = shards.get(key, None, consistency).await.map_err(problem)?;
+        reader.select_shard(&ledger.network().to_string()).await?;
+    }
+    let stored = percent_encode(&stored_key(key), NON_ALPHANUMERIC).to_string();
+    reader.target.path = format!("/v1/history/{}/{stored}", shards.namespace());
+    let answer = reader.fetch().await?;
+    if answer.status != StatusCode::OK {
+        return answer.into_response(reader.memory);
+    }
+    let mut page = parse(&reader.visibility.listing(&answer.body).await?)?;
+    let entries = page
+        .get_mut("entries")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
+    for stored in entries.filter_map(|entry| entry.get_mut("key")) {
+        *stored = json!(Text::from(key));
+    }
+    if let Some(fields) = page.as_object_mut() {
+        fields.insert("shard".to_owned(), shards.ledgers().name(reader.nodes.network).into());
+    }
+    reader.memory.json(&page)
+}
+
+/// Refuses unknown parameters, and `unsupported`, which the route takes for other namespaces.
+fn reject_rest(params: &mut Params, unsupported: &str) -> Result<(), Problem> {
+    match params.take_bytes(unsupported)? {
+        Some(_) => Err(Problem::invalid(format!(
+            "this route takes no '{unsupported}' for a sharded namespace"
+        ))),
+        None => params.reject_unknown(),
+    }
+}
+
+fn problem(error: LinkedError) -> Problem {
+    match error {
+        LinkedError::Read(_, ReadError::Unavailable(cause)) => cause.into(),
+        error => reply::problem(&error),
+    }
+}

@@ -1,0 +1,118 @@
+//! The request that is sent to a node. Of the caller's headers it has only `Accept` and `Last-Event-ID`.
+
+use axum::http::{HeaderMap, HeaderValue, Uri, header};
+use percent_encoding::percent_decode_str;
+use quipu_node::api::http::shared::Problem;
+
+const LAST_EVENT_ID: &str = "last-event-id";
+
+pub(super) struct Target {
+    /// Percent-encoded, like the query.
+    pub(super) path: String,
+    query: Vec<String>,
+    pub(super) headers: HeaderMap,
+}
+
+impl Target {
+    pub(super) fn new(uri: &Uri, headers: &HeaderMap, is_raw: bool) -> Self {
+        let fields = uri.query().into_iter().flat_map(|query| query.split('&'));
+        let mut target = Self {
+            // A URL parser would take a backslash for a slash.
+            path: uri.path().replace('\\', "%5C"),
+            query: fields.map(str::to_owned).collect(),
+            headers: HeaderMap::new(),
+        };
+        if is_raw {
+            let bytes = HeaderValue::from_static("application/octet-stream");
+            target.headers.insert(header::ACCEPT, bytes);
+        }
+        if let Some(id) = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) {
+            target.resume_after(id.clone());
+        }
+        target
+    }
+
+    /// A request of the gateway itself.
+    pub(super) fn fixed(uri: &'static str) -> Self {
+        Self::new(&Uri::from_static(uri), &HeaderMap::new(), false)
+    }
+
+    /// Refuses a path that could name another route or namespace by the time a node sees it. URL parsers resolve `..`
+    /// even if it is percent-encoded. A proxy in front of the node may also decode `%2F` first.
+    pub(super) fn check(&self) -> Result<(), Problem> {
+        let decoded: Vec<u8> = percent_decode_str(&self.path).collect();
+        let mut segments = decoded.split(|byte| b"/\\".contains(byte));
+        if segments.any(|segment| matches!(segment, b"." | b"..")) {
+            return Err(Problem::invalid(
+                "the path has a segment '.' or '..'; to read such a key, scan with it as the 'prefix'",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn url(&self, base: &str) -> String {
+        let separator = if self.query.is_empty() { "" } else { "?" };
+        format!(
+            "{}{}{separator}{}",
+            base.trim_end_matches('/'),
+            self.path,
+            self.query.join("&")
+        )
+    }
+
+    pub(super) fn has_parameter(&self, name: &str) -> bool {
+        self.query.iter().any(|field| is_named(field, name))
+    }
+
+    pub(super) fn remove_parameter(&mut self, name: &str) {
+        self.query.retain(|field| !is_named(field, name));
+    }
+
+    pub(super) fn resume_after(&mut self, id: HeaderValue) {
+        self.headers.insert(LAST_EVENT_ID, id);
+    }
+
+    /// Whether a stream starts at the same event on every node.
+    pub(super) fn has_position(&self) -> bool {
+        self.headers.contains_key(LAST_EVENT_ID) || self.has_parameter("from")
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        self.query.iter().any(|field| field == "consistency=local")
+    }
+
+    pub(super) fn is_stream(&self) -> bool {
+        self.path == "/v1/events"
+    }
+
+    /// Whether a node answers from the blocks that it has, even if it lags behind the caller's last write.
+    pub(super) fn may_lag(&self) -> bool {
+        self.path.starts_with("/v1/blocks") || self.path == "/v1/transactions"
+    }
+}
+
+fn is_named(field: &str, name: &str) -> bool {
+    percent_decode_str(field.split_once('=').map_or(field, |(name, _)| name)).eq(name.bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use reqwest::Url;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn an_accepted_path_reaches_the_node_unchanged(key in r"(\.|\.\.|%2e|%2E|/|%2f|\\|%5c|a){1,8}") {
+            let path = format!("/v1/state/mine/{key}");
+            let target = Target::new(&path.parse().unwrap(), &HeaderMap::new(), false);
+            if target.check().is_ok() {
+                let sent = Url::parse(&target.url("http://node/")).unwrap();
+                prop_assert!(percent_decode_str(sent.path()).eq(percent_decode_str(&path)));
+                let proxied = Url::parse(&percent_decode_str(sent.as_str()).decode_utf8_lossy()).unwrap();
+                prop_assert!(proxied.path().starts_with("/v1/state/mine/"));
+            }
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! What a caller may see of an answer that can cover several namespaces.
+//!
+//! A transaction that also uses other namespaces is redacted, not hidden: a subscriber must not miss a write to its own
+//! namespace. Signed bytes cannot be redacted, so they need all of the transaction's namespaces.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
+use quipu_ledger::governance::SYSTEM_NAMESPACE;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::receipt::Receipt;
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_node::api::http::operations_json;
+use quipu_node::api::http::shared::Problem;
+use serde_json::Value;
+
+use super::nodes::unavailable;
+use crate::auth::{Caller, FORBIDDEN};
+use crate::config::Access;
+use crate::member::Member;
+use crate::scope;
+
+pub(super) struct Visibility {
+    pub(super) caller: Caller,
+    pub(super) member: Arc<Member>,
+    /// On another shard, the namespaces that it shares with the gateway's ledger. A grant does not cover its other
+    /// namespaces, even if they have the same name.
+    shared: Option<Vec<Namespace>>,
+}
+
+impl Visibility {
+    pub(super) const fn new(caller: Caller, member: Arc<Member>) -> Self {
+        Self {
+            caller,
+            member,
+            shared: None,
+        }
+    }
+
+    pub(super) fn confine_to(&mut self, shared: Vec<Namespace>) {
+        self.shared = Some(shared);
+    }
+
+    fn is_unlimited(&self) -> bool {
+        self.caller.namespaces().is_none()
+    }
+
+    pub(super) async fn require(&self, namespace: &Namespace) -> Result<(), Problem> {
+        // The system namespace holds the rules and the intents of all others.
+        if namespace.as_str() == SYSTEM_NAMESPACE
+            || self.shared.as_ref().is_some_and(|shared| !shared.contains(namespace))
+        {
+            return self.caller.require_all(Access::Read);
+        }
+        scope::require(&self.member, &self.caller, Access::Read, namespace).await
+    }
+
+    /// Fails only if the ledger had to be asked, and did not answer.
+    pub(super) async fn includes(&self, namespace: &Namespace) -> Result<bool, Problem> {
+        match self.require(namespace).await {
+            Err(problem) if problem.clone().into_response().status() == StatusCode::FORBIDDEN => Ok(false),
+            verdict => verdict.map(|()| true),
+        }
+    }
+
+    pub(super) async fn require_receipt(&self, bytes: &[u8]) -> Result<(), Problem> {
+        let transaction = Receipt::decode(bytes).map(|receipt| receipt.transaction);
+        self.require_signed(&transaction.unwrap_or_default()).await
+    }
+
+    pub(super) async fn require_signed(&self, bytes: &[u8]) -> Result<(), Problem> {
+        if self.is_unlimited() {
+            return Ok(());
+        }
+        let transaction = SignedTransaction::decode(bytes.to_vec()).map_err(|_| foreign_transaction())?;
+        let names = namespaces_in(&mut operations_json(&transaction.body().operations));
+        if names.is_empty() || !self.hidden_among(names).await?.is_empty() {
+            return Err(foreign_transaction());
+        }
+        Ok(())
+    }
+
+    /// The JSON without the items of other namespaces.
+    pub(super) async fn listing(&self, json: &[u8]) -> Result<Vec<u8>, Problem> {
+        Ok(match self.without_hidden(json).await? {
+            Some(listing) => listing.to_string().into_bytes(),
+            None => json.to_vec(),
+        })
+    }
+
+    /// The JSON of a transaction as the caller may see it. `None` if it uses none of the caller's namespaces.
+    pub(super) async fn transaction(&self, json: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+        let Some(mut transaction) = self.without_hidden(json).await? else {
+            return Ok(Some(json.to_vec()));
+        };
+        let is_visible = transaction.pointer("/operations/0").is_some();
+        let Some(fields) = transaction.as_object_mut().filter(|_| is_visible) else {
+            return Ok(None);
+        };
+        // The cause of a failure may describe another namespace.
+        fields.retain(|name, _| !matches!(name.as_str(), "detail" | "detail_message" | "rule"));
+        fields.insert("failed_operation".to_owned(), Value::Null);
+        // With the nonce, a guess at the hidden operations could be checked against the id.
+        fields.insert("nonce".to_owned(), "".into());
+        fields.insert("redacted".to_owned(), true.into());
+        Ok(Some(transaction.to_string().into_bytes()))
+    }
+
+    /// `None` if there is nothing to remove.
+    async fn without_hidden(&self, json: &[u8]) -> Result<Option<Value>, Problem> {
+        if self.is_unlimited() {
+            return Ok(None);
+        }
+        let mut value = parse(json)?;
+        let hidden = self.hidden_among(namespaces_in(&mut value)).await?;
+        retain(&mut value, "", &mut |name| !hidden.contains(name));
+        Ok((!hidden.is_empty()).then_some(value))
+    }
+
+    async fn hidden_among(&self, names: BTreeSet<String>) -> Result<BTreeSet<String>, Problem> {
+        let mut hidden = BTreeSet::new();
+        for name in names {
+            match Namespace::new(name.as_str()) {
+                Ok(namespace) if self.includes(&namespace).await? => {}
+                _ => drop(hidden.insert(name)),
+            }
+        }
+        Ok(hidden)
+    }
+}
+
+fn namespaces_in(value: &mut Value) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    retain(value, "", &mut |name| {
+        names.insert(name.to_owned());
+        true
+    });
+    names
+}
+
+/// Removes, at any depth, what belongs to a namespace that `keep` refuses. Returns false if that is `value` itself.
+/// `field` is the name under which `value` or its array stands. Users' data cannot imitate a field: it is in strings.
+fn retain(value: &mut Value, field: &str, keep: &mut impl FnMut(&str) -> bool) -> bool {
+    match value {
+        Value::Array(items) => items.retain_mut(|item| retain(item, field, keep)),
+        Value::Object(fields) => fields.retain(|name, item| retain(item, name, keep)),
+        _ => {}
+    }
+    namespace_of(value, field).is_none_or(keep)
+}
+
+fn namespace_of<'a>(value: &'a Value, field: &str) -> Option<&'a str> {
+    let text = |name| value.get(name)?.as_str();
+    match (field, text("namespace")) {
+        ("namespaces", _) => text("name"),
+        ("sharded" | "ruled", _) => value.as_str(),
+        // Every payment requires the policy of its namespace, which is a record of the system namespace.
+        (_, system @ Some(SYSTEM_NAMESPACE)) if text("kind") == Some("require") => {
+            text("key").and_then(|key| key.strip_prefix("policy/")).or(system)
+        }
+        (_, namespace) => namespace,
+    }
+}
+
+pub(super) fn parse(json: &[u8]) -> Result<Value, Problem> {
+    serde_json::from_slice(json).map_err(|_| unavailable("a node's answer is not JSON"))
+}
+
+pub(super) fn foreign_transaction() -> Problem {
+    Problem::new(
+        FORBIDDEN,
+        "the transaction uses a namespace that this token may not read",
+    )
+}

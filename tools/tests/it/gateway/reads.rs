@@ -1,0 +1,220 @@
+//! Reads and events through the gateway: the fixture, and the comparison with a node's answers.
+
+mod failover;
+mod full_tier;
+mod isolation;
+mod sharded;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::{Gateway, Response, try_send};
+use crate::run::network::Network;
+use crate::run::text;
+
+const RAW: (&str, &str) = ("Accept", "application/octet-stream");
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// A gateway or a node, and the token for it.
+struct Api {
+    address: SocketAddr,
+    authorization: String,
+}
+
+impl Api {
+    fn new(address: SocketAddr, token: &str) -> Self {
+        let authorization = format!("Bearer {}", token.trim());
+        Self { address, authorization }
+    }
+
+    fn of(gateway: &Gateway) -> Self {
+        Self::new(gateway.address, &gateway.token)
+    }
+
+    fn node(status: &Value) -> Self {
+        Self::new(
+            text(&status["http"]).trim_start_matches("http://").parse().unwrap(),
+            "none",
+        )
+    }
+
+    /// Adds the token `limited`, which may read `namespaces`.
+    fn limited(network: &Network, gateway: &Gateway, namespaces: &str) -> Self {
+        let add =
+            format!("gateway token add limited --dir gateway --key client.key --access read --namespace {namespaces}");
+        Self::new(gateway.address, &text(&network.ok(&add)["token"]))
+    }
+
+    fn get(&self, path: &str, headers: &[(&str, &str)]) -> Response {
+        let headers = [headers, &[("Authorization", &self.authorization)]].concat();
+        try_send(self.address, "GET", path, &headers, b"").unwrap()
+    }
+
+    #[track_caller]
+    fn ok(&self, path: &str) -> Value {
+        let response = self.get(path, &[]);
+        assert_eq!(response.status, 200, "{path}: {}", response.json());
+        response.json()
+    }
+
+    fn watch(&self, query: &str, last_id: &str) -> Events {
+        let mut stream = TcpStream::connect(self.address).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        // HTTP/1.0 has no chunked encoding.
+        let headers = format!(
+            "Host: localhost\r\nAuthorization: {}\r\nLast-Event-ID: {last_id}",
+            self.authorization
+        );
+        write!(stream, "GET /v1/events?{query} HTTP/1.0\r\n{headers}\r\n\r\n").unwrap();
+        let (mut reader, mut status) = (BufReader::new(stream), String::new());
+        reader.read_line(&mut status).unwrap();
+        assert!(status.contains(" 200 "), "{query}: {status}");
+        Events(reader)
+    }
+}
+
+/// The id and the data of each event that has data.
+struct Events(BufReader<TcpStream>);
+
+impl Iterator for Events {
+    type Item = (String, Value);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let (mut id, started) = (String::new(), Instant::now());
+        for line in (&mut self.0).lines().map(Result::unwrap) {
+            assert!(started.elapsed() < PATIENCE, "the stream has only keep-alives");
+            match line.split_once(": ") {
+                Some(("id", new)) => id = new.to_owned(),
+                Some(("data", data)) => return Some((id, serde_json::from_str(data).unwrap())),
+                _ => {}
+            }
+        }
+        None
+    }
+}
+
+fn start(network: &Network, config: &str) -> Gateway {
+    fs::create_dir_all(network.path("gateway")).unwrap();
+    fs::write(network.path("gateway/gateway.toml"), config).unwrap();
+    Gateway::start(network.dir(), &network.path("gateway"), &[])
+}
+
+fn put(namespace: &str, key: &str, value: &str) -> Value {
+    json!({"op": "put", "namespace": namespace, "key": key, "value": value})
+}
+
+#[track_caller]
+fn apply(gateway: &Gateway, operations: &[Value]) -> Value {
+    let response = gateway.post("/v1/apply", &json!({"operations": operations}));
+    assert_eq!(response.status, 200, "{}", response.json());
+    response.json()
+}
+
+/// A network with something to find under most routes, and the outcome of its last transaction, a certified payment.
+fn populated() -> (Network, Gateway, Value) {
+    let network = Network::up(1);
+    for line in [
+        "namespace add cash --policy assets --writers everyone",
+        "namespace add land --policy owned --writers everyone",
+        "tx put key value",
+        "tx put key value --namespace land",
+        "tx put --hex ff2f5c2b00 ff00",
+        "asset define EUR --decimals 2 --namespace cash",
+        "asset open client/shop --asset EUR --namespace cash",
+    ] {
+        network.ok(line);
+    }
+    let gateway = start(&network, "");
+    let issue = json!({"op": "issue", "namespace": "cash", "asset": "EUR", "amount": "1000000", "to": "client/shop", "id": "first"});
+    let paid = apply(&gateway, &[issue]);
+    network.ok(&format!("receipt get {} --out paid.receipt", text(&paid["id"])));
+    (network, gateway, paid)
+}
+
+/// The paths of the GET routes that `api` describes.
+fn routes(api: &Api) -> BTreeSet<String> {
+    let document = api.ok("/openapi.json");
+    let paths = document["paths"].as_object().unwrap().iter();
+    let reads = paths.filter(|(path, item)| path.starts_with("/v1/") && item.get("get").is_some());
+    reads
+        .map(|(path, _)| path.clone())
+        .filter(|path| path != "/v1/rules/try")
+        .collect()
+}
+
+/// A request for `route` with the names of [`populated`], and with the transaction and the block of `outcome`.
+fn fill(route: &str, namespace: &str, outcome: &Value) -> String {
+    let id = text(&outcome["id"]);
+    let query = match route {
+        "/v1/transactions" => format!("?prefix={id}"),
+        "/v1/assets" => "?name=EUR".to_owned(),
+        _ => String::new(),
+    };
+    let names = [
+        ("{namespace}", namespace),
+        ("{key}", "key"),
+        ("{asset}", "EUR"),
+        ("{account}", "client%2Fshop"),
+        ("{owner}/{id}", "client/first"),
+        ("{id}", &id),
+        ("{block}", &text(&outcome["height"])),
+    ];
+    names
+        .iter()
+        .fold(route.to_owned(), |path, (name, value)| path.replace(name, value))
+        + &query
+}
+
+#[test]
+fn every_read_has_the_nodes_answer() {
+    let (network, gateway, paid) = populated();
+    let (api, node) = (Api::of(&gateway), Api::node(&network.status()[0]));
+    let mut described = routes(&api);
+    assert_eq!(described, routes(&node));
+    described.remove("/v1/events");
+    // These two show the free disk space, which keeps changing.
+    for (route, name) in [("/v1/status", "/name"), ("/v1/nodes", "/nodes/0/name")] {
+        described.remove(route);
+        assert_eq!(api.ok(route).pointer(name).unwrap(), "node1");
+    }
+    let paths = described
+        .iter()
+        .flat_map(|route| ["default", "cash", "land"].map(|name| fill(route, name, &paid)));
+    let mut paths: BTreeSet<String> = paths.collect();
+    let cursor = format!("?after={}", text(&api.ok("/v1/state/default?limit=1")["next"]));
+    let rests = [
+        "/%ff%2F%5C+%00",
+        "/%ff/\\+%00",
+        "?prefix=%ff&reverse=true",
+        "?limit=0",
+        "?at=1&at=2",
+        "?x",
+        &cursor,
+    ];
+    paths.extend(rests.map(|rest| format!("/v1/state/default{rest}")));
+    for path in &paths {
+        for headers in [&[][..], &[RAW]] {
+            let read = |api: &Api| {
+                let response = api.get(path, headers);
+                let headers = ["content-type", "quipu-height", "quipu-version"].map(|name| response.header(name));
+                format!("{} {headers:?} {}", response.status, response.body.escape_ascii())
+            };
+            // The node may add an empty block in between.
+            let (before, forwarded, after) = (read(&node), read(&api), read(&node));
+            assert!(
+                forwarded == before || forwarded == after,
+                "{path}:\n{forwarded}\n{after}"
+            );
+        }
+    }
+    let events = Vec::from_iter(node.watch("from=1", "").take(12));
+    assert_eq!(Vec::from_iter(api.watch("from=1", "").take(12)), events);
+    for pair in events.windows(2) {
+        assert_eq!(api.watch("from=1", &pair[0].0).next().unwrap(), pair[1]);
+    }
+}

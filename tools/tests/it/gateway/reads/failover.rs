@@ -1,0 +1,167 @@
+//! The nodes behind the gateway: their credentials, their failures, and servers that are not nodes.
+
+use std::fs;
+use std::process::Command;
+
+use quipu_testkit::ScriptedServer;
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::{Api, apply, put, start};
+use crate::run::network::{Network, signal};
+use crate::run::{said, text, words};
+
+#[test]
+fn reads_and_streams_outlive_their_node() {
+    let network = Network::up(3);
+    let (gateway, nodes) = (start(&network, ""), network.status());
+    let api = Api::of(&gateway);
+    let mut events = api.watch("only=transactions", "");
+    for round in 0..10 {
+        if round == 5 {
+            let serving = api.ok("/v1/status");
+            signal(
+                nodes.iter().find(|node| node["name"] == serving["name"]).unwrap(),
+                Signal::KILL,
+            );
+        }
+        let written = apply(&gateway, &[put("default", "key", &round.to_string())]);
+        let block = api.ok(&format!("/v1/blocks/{}", text(&written["height"])));
+        assert_eq!(block["transactions"][0]["id"], written["id"]);
+        assert_eq!(api.ok("/v1/state/default/key")["value"], round.to_string());
+        assert_eq!(events.next().unwrap().1["id"], written["id"]);
+    }
+    let serving = api.ok("/v1/status");
+    signal(
+        nodes.iter().find(|node| node["name"] == serving["name"]).unwrap(),
+        Signal::KILL,
+    );
+    // The last node has no leader, and the gateway has not seen this namespace yet.
+    assert_eq!(api.ok("/v1/state/other?consistency=local")["entries"], json!([]));
+    network.down();
+    assert_eq!(events.next(), None);
+    assert_eq!(api.get("/v1/status", &[]).json()["code"], "unavailable");
+}
+
+/// A server that claims to be a node of `network`, and gives `answer` to every other request.
+fn scripted(network: &str, answer: String) -> ScriptedServer {
+    let status = json!({"network": network}).to_string();
+    let status = ScriptedServer::answer(200, "Content-Type: application/json\r\n", &status);
+    ScriptedServer::start(move |_, head| Some(if head.contains("/v1/status") { &status } else { &answer }.clone()))
+        .unwrap()
+}
+
+#[test]
+fn configured_nodes_are_tried_with_the_gateways_own_token() {
+    let network = Network::created(1);
+    let openssl = |line| said(Command::new("openssl").args(words(line)).current_dir(network.dir())).expect(0);
+    openssl(
+        "req -x509 -newkey ed25519 -nodes -subj /CN=n -addext subjectAltName=IP:127.0.0.1 -keyout tls.key -out tls.pem",
+    );
+    fs::write(network.path("node.token"), "abc\n").unwrap();
+    network.ok("network up --detach");
+    network.down();
+    let secured = fs::read_to_string(network.path("node1/node.toml")).unwrap()
+        + "\n[http.tls]\ncertificate = '../tls.pem'\nkey = '../tls.key'\n[[http.tokens]]\nname = 'gateway'\n\
+           sha256 = 'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad'";
+    fs::write(network.path("node1/node.toml"), secured).unwrap();
+    let up = network.ok("network up --detach");
+    let (id, url) = (text(&up["network"]), text(&up["nodes"][0]["http"]));
+    let written = network.ok("tx put key value");
+
+    for (config, cause) in [
+        ("token_file = '../node.token'", "certificate"),
+        ("ca = '../tls.pem'", "token_file"),
+    ] {
+        let refused = start(&network, &format!("[reads]\n{config}")).get("/v1/status");
+        assert_eq!(refused.status, 503);
+        assert!(text(&refused.json()["detail"]).contains(cause), "{}", refused.json());
+    }
+
+    let before_the_node = |servers: &[ScriptedServer]| {
+        let urls = json!(Vec::from_iter(
+            servers.iter().map(|server| &server.endpoint).chain([&url])
+        ));
+        start(
+            &network,
+            &format!("[reads]\nurls = {urls}\ntoken_file = '../node.token'\nca = '../tls.pem'"),
+        )
+    };
+    let answer = |status, kind, body| ScriptedServer::answer(status, &format!("Content-Type: {kind}\r\n"), body);
+    let elsewhere = scripted(&id, String::new());
+    let faulty = [
+        scripted("another", answer(200, "application/json", "{}")),
+        scripted(&id, answer(200, "text/html", "Log in")),
+        scripted(&id, answer(200, "application/json", "{cut off}").replace("off}", "")),
+        scripted(
+            &id,
+            answer(404, "application/problem+json", r#"{"code":"not_known_here"}"#),
+        ),
+        scripted(&id, answer(503, "application/problem+json", r#"{"code":"busy"}"#)),
+        scripted(
+            &id,
+            ScriptedServer::answer(307, &format!("Location: {}\r\n", elsewhere.endpoint), ""),
+        ),
+    ];
+    let gateway = before_the_node(&faulty);
+    assert_eq!(
+        Api::of(&gateway)
+            .get("/v1/state/default/key", &[("Cookie", &gateway.token)])
+            .json()["value"],
+        "value"
+    );
+    for requests in faulty.iter().map(|server| server.requests().concat()) {
+        assert!(
+            requests.contains("Bearer abc") && !requests.contains(&gateway.token),
+            "{requests}"
+        );
+    }
+    assert!(elsewhere.requests().is_empty());
+    drop(gateway);
+
+    let torn = answer(
+        200,
+        "text/event-stream",
+        "id: 0\n\nevent: transaction\nid: 99.0\ndata: {",
+    );
+    let gateway = before_the_node(&[scripted(&id, torn)]);
+    assert_eq!(
+        Api::of(&gateway).watch("only=transactions", "").next().unwrap().1["id"],
+        written["id"]
+    );
+    drop(gateway);
+
+    // A node that lags and cannot catch up would deny that the block exists.
+    let status = json!({"network": id}).to_string();
+    let lagging = ScriptedServer::start(move |_, head| {
+        let (status, kind, body) = match head.split(' ').nth(1)? {
+            "/v1/status" => (200, "json", status.as_str()),
+            "/v1/governance" => (503, "problem+json", r#"{"code":"no_leader"}"#),
+            _ => (404, "problem+json", r#"{"code":"not_found"}"#),
+        };
+        Some(ScriptedServer::answer(
+            status,
+            &format!("Content-Type: application/{kind}\r\n"),
+            body,
+        ))
+    });
+    assert_eq!(before_the_node(&[lagging.unwrap()]).get("/v1/blocks/1").status, 200);
+}
+
+#[test]
+fn unusable_settings_are_refused_at_the_start() {
+    let network = Network::created(1);
+    for (settings, cause) in [
+        ("urls = ['localhost:1']", "https://HOST:PORT"),
+        ("urls = ['http://user:hunter2@127.0.0.1:1']", "without a user"),
+        ("token_file = 'missing'", "cannot read"),
+        ("token_file = 'genesis.toml'", "one line"),
+        ("ca = 'genesis.toml'", "no certificate"),
+        ("shards.east.token_file = 'token'", "[reads.shards.east] needs `urls`"),
+    ] {
+        fs::write(network.path("reads.toml"), format!("[reads]\n{settings}")).unwrap();
+        let refused = network.run("gateway --dir gateway --config reads.toml --listen 127.0.0.1:0");
+        let error = format!("{:?}", refused.expect(2).error());
+        assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");
+    }
+}

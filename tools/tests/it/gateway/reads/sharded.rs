@@ -1,0 +1,95 @@
+//! Reads of a sharded namespace.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use serde_json::json;
+
+use super::{Api, RAW, apply, put, start};
+use crate::run::network::Network;
+use crate::run::text;
+
+#[test]
+fn sharded_keys_are_read_by_their_plain_names() {
+    let network = Network::none();
+    network.ok("network up --shards 2 --nodes 1 --detach");
+    network.ok("namespace add local --writers everyone");
+    let gateway = start(&network, "");
+    let api = Api::limited(&network, &gateway, "default,local");
+    let (mut keys, mut shards) = (Vec::new(), BTreeSet::new());
+    while keys.len() < 5 || shards.len() < 2 {
+        let key = format!("city/{:03}", keys.len());
+        let written = apply(&gateway, &[put("default", &key, "open")]);
+        let (id, shard) = (text(&written["id"]), text(&written["shard"]));
+        let value = api.ok(&format!("/v1/state/default/{key}"));
+        assert_eq!(
+            json!([value["key"], value["value"], value["shard"]]),
+            json!([key, "open", shard])
+        );
+        assert_eq!(api.get(&format!("/v1/state/default/{key}"), &[RAW]).body, b"open");
+        let version = &api.ok(&format!("/v1/history/default/{key}"))["entries"][0];
+        assert_eq!(json!([version["key"], version["id"]]), json!([key, id]));
+        assert_eq!(api.ok(&format!("/v1/transactions/{id}"))["status"], "applied");
+        let query = format!("namespace=default&shard={shard}&from={}", text(&written["height"]));
+        assert_eq!(api.watch(&query, "").next().unwrap().1["id"], id);
+        if shards.insert(shard) {
+            fs::write(
+                network.path("proof"),
+                gateway.get(&format!("/v1/proof/default/{key}")).body,
+            )
+            .unwrap();
+            network.ok("proof verify proof --genesis .");
+        }
+        keys.push(key);
+    }
+    for reverse in [false, true] {
+        let (mut listed, mut after) = (Vec::new(), Some(String::new()));
+        while let Some(cursor) = after {
+            let page = api.ok(&format!(
+                "/v1/state/default?prefix=city/&limit=2&reverse={reverse}{cursor}"
+            ));
+            listed.extend(
+                page["entries"]
+                    .as_array()
+                    .unwrap()
+                    .iter()
+                    .map(|entry| text(&entry["key"])),
+            );
+            after = page["next"].as_str().map(|next| format!("&after={next}"));
+        }
+        assert_eq!(listed, keys);
+        keys.reverse();
+    }
+
+    // An intent's steps are in the system namespace, but a subscriber still sees its writes.
+    let streams = shards
+        .iter()
+        .map(|shard| api.watch(&format!("namespace=default&shard={shard}"), ""));
+    let streams = Vec::from_iter(streams);
+    apply(
+        &gateway,
+        &Vec::from_iter(keys.iter().map(|key| put("default", key, "closed"))),
+    );
+    for stream in streams {
+        let event = stream
+            .map(|(_, data)| data.to_string())
+            .find(|data| data.contains("closed"));
+        assert!(!event.unwrap().contains("quipu.system"));
+    }
+
+    // The other shard's `local` is not the namespace that the token was given.
+    let foreign = text(&network.ok("tx put key secret --namespace local --network shard2")["id"]);
+    for (path, status) in [
+        (format!("/v1/transactions/{foreign}").as_str(), 403),
+        (&format!("/v1/transactions/{}", "ab".repeat(32)), 404),
+        ("/v1/history/local/key?shard=shard2", 403),
+        ("/v1/events?namespace=local&shard=shard2", 403),
+        ("/v1/events?namespace=default", 400),
+        ("/v1/events?shard=unknown", 400),
+        ("/v1/state/default/missing", 404),
+        ("/v1/state/default/missing?at=99999", 400),
+        ("/v1/state/default?at=1", 400),
+    ] {
+        assert_eq!(api.get(path, &[]).status, status, "{path}");
+    }
+}
