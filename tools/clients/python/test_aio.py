@@ -110,6 +110,19 @@ class Live(unittest.IsolatedAsyncioTestCase):
         self.assertEqual(await self.versions(), [write.id for write in writes])
         self.assertEqual(len(asyncio.all_tasks()), 1)
 
+    def test_blocking_code_names_its_counterpart(self) -> None:
+        calls = (assets.Asset, "cash", "EUR"), (policies.OwnedKeys, "land"), (shards.Shards,), (assets.submit, self.put)
+        for function, *arguments in calls:
+            self.assertRaisesRegex(quipu.InvalidType, f"aio.*{function.__name__}", function, self.client, *arguments)
+
+    async def test_a_subclass_of_signer_can_refuse(self) -> None:
+        class Guarded(quipu.Signer):
+            def sign(self, data: bytes) -> bytes:
+                raise quipu.SigningFailed("not approved")
+
+        with self.assertRaisesRegex(quipu.SigningFailed, "^not approved$"):
+            await aio.Client(NODE, key=Guarded(quipu.public_key(self.secret), self.secret.sign)).submit(self.put)
+
     async def test_signers_do_not_block_the_loop(self) -> None:
         def blocking(message: bytes) -> bytes:
             self.assertIsNot(threading.current_thread(), threading.main_thread())

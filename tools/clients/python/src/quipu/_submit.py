@@ -1,5 +1,6 @@
 """Submits transactions with asset instructions so that repeating one has no further effect."""
 
+import inspect
 from typing import Any, Literal, TypedDict, Unpack
 
 import quipu
@@ -24,11 +25,18 @@ class Options(TypedDict, total=False):
     lock_timeout: float | None
 
 
+def refuse_asyncio(client: object, counterpart: str) -> None:
+    """Names the `counterpart` in `quipu.aio` if an asynchronous client was passed to blocking code."""
+    if inspect.iscoroutinefunction(getattr(client, "network_id", None)):
+        raise quipu.InvalidType(f"this needs a blocking client; with asyncio, use quipu.aio.{counterpart}")
+
+
 def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options]) -> Applied:
     """Submits `combine(*parts)` as one atomic transaction. A refusal raises `quipu.Failed`, which has the `detail`.
 
     If one earlier transaction has applied the same instructions, and all other puts and deletes, the result is that
     transaction with `repeated` set. So after any error, and after a crash, it is safe to make the same call again."""
+    refuse_asyncio(client, "Client.submit_instructions")
     if options.get("wait", "committed") not in ("committed", "certified"):
         raise quipu.InvalidValue('wait must be "committed" or "certified"; use Client.submit to not wait')
     operations = combine(*parts)

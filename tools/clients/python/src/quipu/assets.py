@@ -31,7 +31,7 @@ from quipu._instructions import (
     verify_payments,
 )
 from quipu._owners import Directory, account_text, checked_name, explicit_text, segment
-from quipu._submit import Options, read_instruction, submit
+from quipu._submit import Options, read_instruction, refuse_asyncio, submit
 from quipu.responses import (
     AccountRecord,
     Applied,
@@ -87,6 +87,7 @@ class Asset:
     account that is left out is the signing member's. `operations` builds the same instructions without sending them."""
 
     def __init__(self, client: quipu.Client, namespace: str, name: str) -> None:
+        refuse_asyncio(client, "Asset")
         self.client = client
         self.namespace, self.name = quipu.checked_namespace(namespace), checked_name(name, "an asset's name")
         self._directory = Directory(client)

@@ -8,7 +8,7 @@ from typing import NamedTuple, Unpack
 import quipu
 from quipu import verify
 from quipu._owners import Directory, segment
-from quipu._submit import Options
+from quipu._submit import Options, refuse_asyncio
 from quipu.responses import Data, Operation, Policy, Result
 
 __all__ = ["Governance", "OwnedKeys", "OwnedOperations", "read_governance"]
@@ -64,6 +64,7 @@ class OwnedKeys:
     signing member. A refusal raises `quipu.Failed`. Read and delete values through the client."""
 
     def __init__(self, client: quipu.Client, namespace: str) -> None:
+        refuse_asyncio(client, "OwnedKeys")
         self.client, self.namespace = client, quipu.checked_namespace(namespace)
         self.operations = OwnedOperations(self)
 

@@ -17,7 +17,7 @@ from quipu._intents import Aborted, InDoubt, IntentRun
 from quipu._ring import BUCKETS, Ring, bucket_of, decode_buckets, encode_buckets, stored_key, tag_of
 from quipu._routes import Connect, Link, NoRoute, Routes, Shard, Urls
 from quipu._shard_proofs import fetch_shard_proof, verify_shard_proof, verify_shard_scan_proof
-from quipu._submit import Options
+from quipu._submit import Options, refuse_asyncio
 from quipu.responses import Change, Data, Entry, Operation, Result, Value
 
 __all__ = [
@@ -90,6 +90,7 @@ class Shards:
         connect: Connect | None = None,
         timeout: float = 30,
     ) -> None:
+        refuse_asyncio(client, "Shards")
         if not isinstance(client, quipu.Client):
             raise quipu.InvalidType(f"client must be quipu.Client(URL), not {type(client).__name__}")
         self.namespace = quipu.checked_namespace(namespace)

@@ -25,6 +25,17 @@ class Signer(quipu.Signer):
         super().__init__(public_key, lambda message: await_result(sign(message)))
 
 
+class _ThreadSigner(quipu.Signer):
+    """Runs a blocking signer on a thread, through its `sign` method, which a subclass may override."""
+
+    def __init__(self, signer: quipu.Signer) -> None:
+        super().__init__(quipu.public_key(signer), signer.sign)
+        self._signer = signer
+
+    def sign(self, data: bytes) -> bytes:
+        return await_result(asyncio.to_thread(self._signer.sign, data))
+
+
 class Client(Wrapper[quipu.Client]):
     """`quipu.Client` for the tasks of one event loop. Calls beyond `concurrency` wait for their turn."""
 
@@ -42,8 +53,7 @@ class Client(Wrapper[quipu.Client]):
         if type(concurrency) is not int or concurrency < 1:
             raise quipu.InvalidValue(f"concurrency must be a whole number from 1, not {concurrency!r}")
         if isinstance(key, quipu.Signer) and not isinstance(key, Signer):
-            sign = key._sign  # which would block the loop
-            key = Signer(quipu.public_key(key), lambda message: asyncio.to_thread(sign, message))
+            key = _ThreadSigner(key)
         blocking = quipu.Client(*nodes, key=key, network=network, token=token, ca=ca, timeout=timeout, genesis=genesis)
         super().__init__(blocking, asyncio.Semaphore(concurrency))
 
