@@ -19,15 +19,14 @@ RUN apt-get update \
     && install -d -o quipu -g quipu -m 0750 /var/lib/quipu
 COPY --from=build /usr/local/bin/quipu /usr/local/bin/quipu-node /usr/bin/
 COPY node/packaging/docker/found.sh /usr/share/quipu/found.sh
+COPY node/packaging/docker/health.sh /usr/share/quipu/health.sh
 USER quipu
 VOLUME /var/lib/quipu
 # 7400: QUIC for nodes and clients. 7500: health checks and metrics.
 EXPOSE 7400/udp 7500/tcp
-# Checks liveness, because readiness needs a quorum and some orchestrators route only to healthy containers. Set
-# HEALTH_URL for a node with another operations address, or for another program.
-ENV HEALTH_URL=http://127.0.0.1:7500/livez
-HEALTHCHECK --interval=10s --timeout=6s --start-period=1m --retries=6 \
-    CMD curl --fail --silent --show-error --max-time 5 --noproxy '*' "$HEALTH_URL" || exit 1
+# Requests the node's /livez. The start period allows for checking the stored data, and ends at the first success.
+HEALTHCHECK --interval=10s --timeout=6s --start-period=1h --retries=6 \
+    CMD ["/usr/share/quipu/health.sh", "/proc/1/cmdline"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["quipu-node"]
 CMD ["run", "--dir", "/var/lib/quipu"]

@@ -30,25 +30,17 @@ services:
     entrypoint: [/usr/share/quipu/found.sh, /var/lib/quipu]
     command: []
     network_mode: none
-    healthcheck:
-      disable: true
     volumes:
       - network:/var/lib/quipu
   node1:
     <<: *node
     command: [run, --dir, /var/lib/quipu/node1]
-    environment:
-      HEALTH_URL: http://127.0.0.1:7501/livez
   node2:
     <<: *node
     command: [run, --dir, /var/lib/quipu/node2]
-    environment:
-      HEALTH_URL: http://127.0.0.1:7502/livez
   node3:
     <<: *node
     command: [run, --dir, /var/lib/quipu/node3]
-    environment:
-      HEALTH_URL: http://127.0.0.1:7503/livez
 
 volumes:
   network:

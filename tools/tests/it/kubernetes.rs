@@ -4,12 +4,38 @@ mod api_server;
 mod full_tier;
 mod pod;
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
 
-use crate::run::said;
+use crate::run::{node_program, said};
+
+const HEALTH_CHECK: &str = include_str!("../../../node/packaging/docker/health.sh");
+
+#[test]
+fn the_health_check_follows_the_configuration_of_the_containers_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let check = |command: &str, expected: &str| {
+        fs::write(dir.path().join("cmdline"), command.replace(' ', "\0")).unwrap();
+        let script = format!("curl() {{ echo \"$@\"; }}\n{HEALTH_CHECK}");
+        let output = stdout(tool(dir.path(), "sh").args(["-c", &script, "sh", "cmdline"]));
+        assert!(output.contains(expected), "{command}: {output} lacks {expected}");
+    };
+    let init = "init --dir n --name n --address 127.0.0.1:7402".split(' ');
+    stdout(Command::new(node_program()).current_dir(&dir).args(init));
+    check("docker-init -- quipu-node run --dir n", "http://127.0.0.1:7502/livez");
+    check("quipu-node witness --dir n", "not checked");
+    for (config, expected) in [
+        ("operations.listen = '[::]:9' # all", "http://127.0.0.1:9/livez"),
+        ("[operations]\nlisten='[::1]:9'\n[operations.tls]", "https://[::1]:9/"),
+        ("[operations]\n[http]\nlisten = '127.0.0.1:9'", "not checked"),
+    ] {
+        fs::write(dir.path().join("n/node.toml"), config).unwrap();
+        check("quipu-node run --dir=n --log info", expected);
+    }
+}
 
 fn chart() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/packaging/helm/quipu")

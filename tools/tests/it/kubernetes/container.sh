@@ -10,7 +10,8 @@ mkdir "$root/etc" "$root/proc"
 echo 'hosts: files' >"$root/etc/nsswitch.conf"
 ln -s usr/bin usr/lib usr/lib64 "$root"
 mount --rbind /proc "$root/proc"
-set -- /usr /usr ro /etc/ssl/certs /etc/ssl/certs ro /dev/null /dev/null rw /dev/urandom /dev/urandom ro "$@"
+set -- /usr /usr ro /etc/ssl/certs /etc/ssl/certs ro /dev/null /dev/null rw /dev/urandom /dev/urandom ro \
+    /etc/alternatives /etc/alternatives ro "$@"
 while [ "$1" != -- ]; do
     if [ -d "$1" ]; then
         mkdir -p "$root$2"

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::api_server::{ApiServer, write_kubeconfig};
 use super::pod::{Pod, WILDCARD};
-use super::{are_installed, chart, create_certificate, items, selects, stdout, tool};
+use super::{HEALTH_CHECK, are_installed, chart, create_certificate, items, selects, stdout, tool};
 use crate::run::{said, text};
 
 const ALIVE: &[&str] = &["startupProbe", "livenessProbe"];
@@ -447,15 +447,11 @@ impl Release {
         let node = self.pod(NODES[0]);
         assert!(!node.passes("readinessProbe"));
 
-        let dockerfile = fs::read_to_string(chart().join("../../docker/Dockerfile")).unwrap();
-        let line = |start| dockerfile.lines().find_map(|line| line.strip_prefix(start)).unwrap();
-        let (variable, check) = (line("ENV "), line("    CMD "));
-        wait_until("the image's health check passes", || {
-            node.exec(&format!("{variable}; {check}")).code == Some(0)
-        });
-        node.exec(&format!("{}; {check}", variable.replace("livez", "readyz")))
+        let check = format!("set -- /proc/{}/cmdline\n{HEALTH_CHECK}", node.process().id());
+        wait_until("the image's health check passes", || node.exec(&check).code == Some(0));
+        node.exec(&format!("HEALTH_URL=http://127.0.0.1:7500/readyz; {check}"))
             .expect(1);
         node.process().pause();
-        node.exec(&format!("{variable}; {check}")).expect(1);
+        node.exec(&check).expect(1);
     }
 }
