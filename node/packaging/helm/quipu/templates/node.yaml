@@ -70,6 +70,7 @@ kind: StatefulSet
 spec:
   replicas: {{ $replicas }}
   # A ready node has reached the leader. This gives its other peers time to reconnect before the next node stops.
+  # Older controllers do not wait: https://github.com/kubernetes/kubernetes/issues/119234
   minReadySeconds: 10
   {{- include "quipu.statefulSet" $this | nindent 2 }}
   template:
