@@ -222,9 +222,14 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
         assert!(unknown || matches!(answer, ResponseBody::Block { .. }), "{answer:?}");
         println!("unknown at first: {unknown}");
 
-        network
-            .status_of(&newcomer, 3, "complete", |status| status.arriving.is_none())
-            .await;
+        // The backfill has the lowest priority, so the deadline applies to each step and not to the whole.
+        let mut done = Some(0);
+        while let Some(before) = done {
+            let further = network.status_of(&newcomer, 3, "further with its backfill", |status| {
+                status.arriving.is_none_or(|progress| progress.done > before)
+            });
+            done = further.await.arriving.map(|progress| progress.done);
+        }
         let answer = call_with_leader(&newcomer, slot, &early).await;
         assert!(
             matches!(answer, ResponseBody::Block { block: Some(_), .. }),
