@@ -6,6 +6,7 @@
 mod archive;
 mod compare;
 mod etcd;
+mod gateway;
 mod host;
 mod http;
 mod interleaved;
@@ -64,6 +65,8 @@ enum Benchmark {
     Mirror(mirror::MirrorOptions),
     /// A witness's CPU time relative to a node's, and the time, memory and disk space in which a new one catches up.
     Witness(witness::WitnessOptions),
+    /// The rate and the latency of puts through `quipu gateway`, relative to the Rust client, in alternating runs.
+    Gateway(gateway::GatewayOptions),
     /// A lower bound for the latency of a put on three nodes, without a consensus engine.
     Floor,
     /// The CPU time and the bytes written for a put as one store grows, without a network.
@@ -137,6 +140,7 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::Archive(options)) => archive::run(root, options),
         Some(Benchmark::Mirror(options)) => mirror::run(root, options),
         Some(Benchmark::Witness(options)) => witness::run(root, options),
+        Some(Benchmark::Gateway(options)) => gateway::run(root, options),
         Some(Benchmark::Floor) => run_cargo(root, "run --release --example floor"),
         Some(Benchmark::Throughput {
             puts,

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::report::field;
 
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The `host:port` of the API of a node in the output of `quipu network`.
 pub(super) fn address(node: &Value) -> Option<String> {
