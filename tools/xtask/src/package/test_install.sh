@@ -103,11 +103,22 @@ start_unit feeder QUIPU_FEEDER_OPTIONS=
 id=$(quipu --network genesis.toml tx put greeting witnessed --key client.key | cut -d' ' -f1)
 wait_for quipu --network genesis.toml receipt get "$id" --witnesses witnesses.toml --out receipt --key client.key
 
+home=/var/lib/quipu-gateway
+install -o quipu-gateway -m 0600 genesis.toml client.key "$home/"
+token=$(setpriv --reuid=quipu-gateway --regid=quipu-gateway --init-groups \
+    quipu gateway token add billing --dir "$home" --key "$home/client.key" --namespace default --access write)
+start_unit gateway "QUIPU_GATEWAY_OPTIONS=--listen $host:7300"
+wait_for grep -q 'listening on' gateway.log
+# The chroot has no curl.
+printf '%s\r\n' 'PUT /v1/state/default/greeting HTTP/1.1' 'Host: gateway' "Authorization: Bearer $token" \
+    'Content-Type: application/octet-stream' 'Content-Length: 4' 'Connection: close' '' hi >request
+wait_for bash -c "exec 3<>/dev/tcp/$host/7300 && cat request >&3 && grep 'status.:.applied' <&3"
+
 for process in $nodes; do
     kill "$process"
     wait "$process"
 done
-say "a node of the package took a transaction, an archive peer and a mirror stored it, a witness cosigned, and all ended when told to"
+say "a node of the package took a transaction, an archive peer and a mirror stored it, a witness cosigned, a gateway signed, and all ended when told to"
 
 # Run the compose file's commands without Docker, in a folder instead of a volume.
 mkdir trial
