@@ -14,10 +14,13 @@ use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
 pub use self::file::{ConfigError, ConfigFile};
-pub(crate) use self::file::{FileVersion, development_token};
+pub(crate) use self::file::{FileVersion, development_token, file_version};
 
 /// The entry of `namespaces` that stands for every namespace.
 pub(crate) const ALL_NAMESPACES: &str = "*";
+pub(crate) const AGENT_PREFIX: &str = "agent:";
+/// Lets people and secret scanners recognise a token.
+const TOKEN_PREFIX: &str = "qgw_";
 const MAX_NAME_BYTES: usize = 64;
 const MAX_REFRESH_SECONDS: u64 = 3600;
 const MAX_LEEWAY_SECONDS: u64 = 300;
@@ -96,6 +99,7 @@ pub(crate) struct OidcSettings {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct OidcCaller {
+    #[serde(deserialize_with = "read_claims")]
     pub(crate) claims: BTreeMap<String, String>,
     #[serde(flatten)]
     pub(crate) grant: Grant,
@@ -114,12 +118,22 @@ fn read_hash<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<TokenH
     hex::deserialize(deserializer).map_err(|_| serde::de::Error::custom(expected))
 }
 
+fn read_claims<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
+    let expected = "`claims` must map names to strings; quote a name with dots, as in { 'user.verified' = 'true' }";
+    BTreeMap::deserialize(deserializer).map_err(|_| serde::de::Error::custom(expected))
+}
+
 const fn seconds<const N: u64>() -> u64 {
     N
 }
 
 impl Config {
     fn parse(text: &str) -> Result<Self, String> {
+        if let Some((number, _)) = (1..).zip(text.lines()).find(|(_, line)| has_token(line)) {
+            return Err(format!(
+                "line {number} contains a token; the file takes only its hash, in `sha256`"
+            ));
+        }
         let config: Self = toml::from_str(text).map_err(|error| describe_without_values(&error, text))?;
         let mut hashes = HashSet::new();
         for (number, token) in (1..).zip(&config.tokens) {
@@ -219,6 +233,12 @@ pub(crate) fn secure_url(field: &str, text: &str) -> Result<Url, String> {
 pub(crate) fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
+/// Whether a line has a generated token outside its comment. As a field's name or a path, it would reach the log.
+fn has_token(line: &str) -> bool {
+    let mut candidates = line.split('#').next().unwrap_or_default().split(TOKEN_PREFIX).skip(1);
+    candidates.any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 64)
 }
 
 fn ensure(condition: bool, reason: impl Into<String>) -> Result<(), String> {

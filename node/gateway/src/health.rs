@@ -60,8 +60,12 @@ pub(crate) async fn ready(State(gateway): State<Gateway>) -> Result<&'static str
 /// Whether a linearizable read succeeds with any key. One revoked member must not take the gateway out of service.
 async fn has_leader(gateway: &Gateway) -> bool {
     let reads = FuturesUnordered::new();
-    for member in gateway.open_members() {
+    for key in gateway.auth.keys() {
         reads.push(async move {
+            // A gateway that is not ready gets no request that would open a new key.
+            let Ok(Ok(member)) = tokio::time::timeout(CHECK_TIMEOUT, gateway.open_key(&key)).await else {
+                return false;
+            };
             member
                 .ledgers
                 .first()

@@ -19,7 +19,7 @@ use axum::routing::get;
 use quipu_node::api::http::shared::{MemoryReservation, Params, Problem, node_document};
 use utoipa::PartialSchema as _;
 use utoipa::openapi::path::{ParameterBuilder, ParameterIn};
-use utoipa::openapi::{HttpMethod, OpenApi, Required};
+use utoipa::openapi::{AllOfBuilder, HttpMethod, ObjectBuilder, OpenApi, Required, Type};
 
 use self::reader::Reader;
 pub(crate) use self::settings::{ReadSettings, Upstreams};
@@ -83,6 +83,31 @@ const ROUTES: [(&str, Kind); 29] = [
     ("/v1/intents/{id}", Kind::Ledger),
 ];
 
+/// An answer depends on the token, so no cache may keep it. A browser must not take a raw value for a page.
+const RESPONSE_HEADERS: [(&str, &str); 2] = [("cache-control", "no-store"), ("x-content-type-options", "nosniff")];
+
+/// The schema, name, type and description of each field that the gateway adds to a node's answers.
+const ADDED_FIELDS: [(&str, &str, Type, &str); 3] = [
+    (
+        "Transaction",
+        "redacted",
+        Type::Boolean,
+        "True if the operations in other namespaces are omitted.",
+    ),
+    (
+        "ValueView",
+        "shard",
+        Type::String,
+        "The shard to which the heights refer.",
+    ),
+    (
+        "HistoryPage",
+        "shard",
+        Type::String,
+        "The shard to which the heights refer.",
+    ),
+];
+
 impl Kind {
     const fn needs_all_namespaces(self) -> bool {
         matches!(self, Self::Proof | Self::Ledger)
@@ -101,8 +126,11 @@ impl Kind {
 
 pub(crate) fn routes() -> Router<Gateway> {
     ROUTES.into_iter().fold(Router::new(), |router, (path, kind)| {
-        let handler = move |State(gateway), caller, memory, params, uri, headers| {
-            serve(kind, gateway, caller, memory, params, (uri, headers))
+        let handler = move |State(gateway), caller, memory, params, uri, headers| async move {
+            (
+                RESPONSE_HEADERS,
+                serve(kind, gateway, caller, memory, params, (uri, headers)).await,
+            )
         };
         router.route(path, get(handler))
     })
@@ -133,6 +161,14 @@ pub(crate) fn document() -> OpenApi {
         document
             .paths
             .add_path_operation(path, vec![HttpMethod::Get], operation);
+    }
+    let schemas = &mut document.components.get_or_insert_default().schemas;
+    for (name, field, kind, description) in ADDED_FIELDS {
+        let property = ObjectBuilder::new().schema_type(kind).description(Some(description));
+        schemas.entry(name.to_owned()).and_modify(|schema| {
+            let added = ObjectBuilder::new().property(field, property);
+            *schema = AllOfBuilder::new().item(schema.clone()).item(added).into();
+        });
     }
     document
 }
@@ -183,6 +219,9 @@ async fn serve(
                 _ => return Err(reader.shard_required().await?),
             }
         }
+    }
+    if kind == Kind::Transaction && !has_shard && reader.target.has_parameter("wait") {
+        reader.locate_transaction().await?;
     }
     let mut answer = reader.fetch().await?;
     if kind == Kind::Transaction && !has_shard && answer.status == StatusCode::NOT_FOUND {

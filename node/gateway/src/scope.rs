@@ -1,5 +1,6 @@
 //! Checks a namespace against those that a caller was given.
 
+use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Policy;
 use quipu_node::api::http::shared::Problem;
@@ -17,6 +18,10 @@ pub(crate) async fn require(
     access: Access,
     namespace: &Namespace,
 ) -> Result<(), Problem> {
+    // It holds the rules and the intents of all other namespaces.
+    if namespace.as_str() == SYSTEM_NAMESPACE {
+        return caller.require_all(access);
+    }
     let direct = caller.require(access, namespace.as_str());
     if direct.is_err()
         && let Some((parent, policy)) = parent_of(namespace)

@@ -172,6 +172,7 @@ impl Server {
 
     /// Serves until SIGTERM or SIGINT, and then finishes the requests in progress.
     pub async fn run(self) {
+        self.gateway.upstreams.warn_if_unset();
         tracing::info!(url = self.url(), "the gateway has started");
         notify(NotifyState::Ready);
         let gateway = self.gateway;

@@ -11,6 +11,7 @@ use quipu_node::api::http::shared::{Listener, MemoryReservation, Problem};
 use tokio::sync::{OnceCell, Semaphore, watch};
 
 use crate::auth::{Authenticator, Caller};
+use crate::config::{AGENT_PREFIX, FileVersion, file_version};
 use crate::delivery::Deliveries;
 use crate::health::Readiness;
 use crate::member::Member;
@@ -32,7 +33,7 @@ pub(crate) struct GatewayState {
     pub(crate) writes: Arc<Semaphore>,
     pub(crate) stopping: watch::Receiver<bool>,
     /// By the name of the key in the configuration.
-    pub(crate) members: Mutex<BTreeMap<String, MemberSlot>>,
+    pub(crate) members: Mutex<BTreeMap<String, (FileVersion, MemberSlot)>>,
 }
 
 type MemberSlot = Arc<OnceCell<Arc<Member>>>;
@@ -54,9 +55,17 @@ impl Gateway {
         })
     }
 
-    /// Opens a key at its first use.
+    /// Opens a key at its first use, and again if its file has changed: the file may now hold another member's key.
     pub(crate) async fn open_key(&self, key: &str) -> Result<Arc<Member>, String> {
-        let slot = Arc::clone(self.members.lock().entry(key.to_owned()).or_default());
+        let version = file_version(key.strip_prefix(AGENT_PREFIX).unwrap_or(key).as_ref());
+        let slot = {
+            let mut members = self.members.lock();
+            let (known, slot) = members.entry(key.to_owned()).or_default();
+            if *known != version {
+                (*known, *slot) = (version, MemberSlot::default());
+            }
+            Arc::clone(slot)
+        };
         let open = || async {
             let (connect, key) = (Arc::clone(&self.settings.connect), key.to_owned());
             let opened = tokio::task::spawn_blocking(move || connect(&key)).await;
@@ -69,7 +78,7 @@ impl Gateway {
         self.members
             .lock()
             .values()
-            .filter_map(|slot| slot.get().cloned())
+            .filter_map(|(_, slot)| slot.get().cloned())
             .collect()
     }
 }

@@ -8,11 +8,9 @@ use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
 use toml::de::DeTable;
 
-use super::{Config, Grant, StaticToken, hash_token};
+use super::{AGENT_PREFIX, Config, Grant, StaticToken, TOKEN_PREFIX, hash_token};
 
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
-/// Lets people and secret scanners recognise a token.
-const TOKEN_PREFIX: &str = "qgw_";
 /// The shortest development token that is accepted from an existing file.
 const MIN_TOKEN_BYTES: usize = 16;
 
@@ -48,6 +46,11 @@ pub struct ConfigFile {
 /// A file's inode, size and change time, which differ after an edit. `None` if there is no file.
 pub(crate) type FileVersion = Option<(u64, u64, i64, i64)>;
 
+pub(crate) fn file_version(path: &Path) -> FileVersion {
+    let file = fs::metadata(path).ok().filter(fs::Metadata::is_file)?;
+    Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+}
+
 impl ConfigFile {
     /// `gateway.toml` in `dir`. If the file does not exist, it counts as empty.
     #[must_use]
@@ -79,15 +82,18 @@ impl ConfigFile {
     }
 
     pub(crate) fn version(&self) -> FileVersion {
-        let file = fs::metadata(&self.path).ok()?;
-        Some((file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+        file_version(&self.path)
     }
 
     /// Reads and validates the file, and makes the paths of its key files absolute.
     pub(crate) fn read(&self) -> Result<Config, ConfigError> {
         let (_, mut config) = self.load(self.is_optional)?;
-        for grant in config.grants_mut().filter(|grant| !grant.key.starts_with("agent:")) {
-            grant.key = self.folder().join(&grant.key).display().to_string();
+        for grant in config.grants_mut() {
+            match grant.key.strip_prefix(AGENT_PREFIX).map(|key| self.folder().join(key)) {
+                None => grant.key = self.folder().join(&grant.key).display().to_string(),
+                Some(public) if public.is_file() => grant.key = format!("{AGENT_PREFIX}{}", public.display()),
+                Some(_) => {}
+            }
         }
         Ok(config)
     }

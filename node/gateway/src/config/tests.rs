@@ -38,6 +38,11 @@ fn the_first_format_opens_with_key_paths_relative_to_the_file() {
         ]
     );
     assert!(matches!(ConfigFile::at(billing).read(), Err(ConfigError::Io(..))));
+
+    let (dir, file) = file_with(&FIXTURE.replace("agent:/etc/quipu/", "agent:"));
+    let public = dir.path().join("auditor.pub");
+    fs::write(&public, "").unwrap();
+    assert_eq!(file.tokens().unwrap()[1].1.key, format!("agent:{}", public.display()));
 }
 
 #[test]
@@ -67,6 +72,12 @@ fn mistakes_are_located_and_a_pasted_token_is_not_repeated() {
         ("orders", "*", "`namespaces` must"),
         ("\"eur\"", "", "entry 1 of [[oidc.callers]]: `namespaces` must"),
         ("claims =", "claims = {} #", "`claims` needs"),
+        ("claims =", "claims = { a.b = true } #", "quote a name with dots"),
+        (
+            "keys/billing.key",
+            &format!("qgw_{}", hash("")),
+            "line 5 contains a token",
+        ),
         ("payer", "", "`claims` needs"),
         ("https://", "http://", "`issuer` must be an https://"),
         ("https://", "https://user:SECRET@", "without credentials"),

@@ -135,7 +135,7 @@ impl Nodes {
             causes.join("; ")
         };
         unavailable(format!(
-            "{cause}; see [{}] in the gateway's configuration",
+            "{cause}; see [{}] in the gateway's configuration, which is read at start",
             self.section
         ))
     }

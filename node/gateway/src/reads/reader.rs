@@ -82,6 +82,20 @@ impl Reader {
         )))
     }
 
+    /// Directs the read to another shard if that has the transaction, so that `wait` is not spent on the wrong ledger.
+    pub(super) async fn locate_transaction(&mut self) -> Result<(), Problem> {
+        let (target, own) = (self.target.clone(), Arc::clone(&self.nodes));
+        self.target.remove_parameter("wait");
+        let is_elsewhere = self.fetch().await?.status == StatusCode::NOT_FOUND
+            && matches!(self.search_shards().await, Ok(Some(answer)) if answer.status == StatusCode::OK);
+        if !is_elsewhere {
+            self.nodes = own;
+            self.visibility.confine_to(None);
+        }
+        self.target = target;
+        Ok(())
+    }
+
     /// Looks for a transaction on the other shards. `None` only if each has said that it does not have it.
     pub(super) async fn search_shards(&mut self) -> Result<Option<Answer>, Problem> {
         // The gateway's own ledger has used up the time to wait.
@@ -104,7 +118,7 @@ impl Reader {
 
     fn enter(&mut self, shard: Shard) {
         self.nodes = shard.nodes;
-        self.visibility.confine_to(shard.namespaces);
+        self.visibility.confine_to(Some(shard.namespaces));
     }
 
     async fn other_shards(&mut self) -> Result<Vec<Shard>, Problem> {

@@ -73,6 +73,12 @@ impl Upstreams {
         })
     }
 
+    pub(crate) fn warn_if_unset(&self) {
+        if self.own.urls().next().is_none() {
+            tracing::warn!("the configuration has no `urls` in [reads], so reads and events get 503");
+        }
+    }
+
     pub(super) fn shard(&self, network: NetworkId, link: &Contact) -> Arc<Nodes> {
         let configured = self
             .shards

@@ -5,6 +5,7 @@ use axum::response::Response;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use quipu_client::ReadError;
 use quipu_client::linked::{LinkedError, Shards};
+use quipu_ledger::limits::MAX_KEY_BYTES;
 use quipu_ledger::proof::StateQuery;
 use quipu_ledger::range::KeyRange;
 use quipu_ledger::shard::stored_key;
@@ -98,7 +99,14 @@ pub(super) async fn scan(shards: &Shards, mut params: Params, memory: MemoryRese
 pub(super) async fn proof(shards: &Shards, mut params: Params, memory: MemoryReservation) -> Result<Response, Problem> {
     let at = params.take_parsed("at")?;
     reject_rest(&mut params, "max_age")?;
-    let query = StateQuery::Key(StateKey::new(shards.namespace(), params.segment(3, "key")?));
+    let key = params.segment(3, "key")?;
+    // For a longer key, the node would close the connection that all callers of this member share.
+    if stored_key(key).len() > MAX_KEY_BYTES {
+        return Err(Problem::invalid(format!(
+            "a key and its bucket have at most {MAX_KEY_BYTES} bytes"
+        )));
+    }
+    let query = StateQuery::Key(StateKey::new(shards.namespace(), key));
     let proven = match shards.prove(&query, at, 1).await {
         Err(LinkedError::NotServed) if at.is_some() => None,
         proven => proven.map_err(problem)?,

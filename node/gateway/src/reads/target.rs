@@ -6,6 +6,7 @@ use quipu_node::api::http::shared::Problem;
 
 const LAST_EVENT_ID: &str = "last-event-id";
 
+#[derive(Clone)]
 pub(super) struct Target {
     /// Percent-encoded, like the query.
     pub(super) path: String,

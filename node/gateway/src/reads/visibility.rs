@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use axum::response::IntoResponse as _;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::receipt::Receipt;
@@ -39,8 +38,8 @@ impl Visibility {
         }
     }
 
-    pub(super) fn confine_to(&mut self, shared: Vec<Namespace>) {
-        self.shared = Some(shared);
+    pub(super) fn confine_to(&mut self, shared: Option<Vec<Namespace>>) {
+        self.shared = shared;
     }
 
     fn is_unlimited(&self) -> bool {
@@ -48,10 +47,7 @@ impl Visibility {
     }
 
     pub(super) async fn require(&self, namespace: &Namespace) -> Result<(), Problem> {
-        // The system namespace holds the rules and the intents of all others.
-        if namespace.as_str() == SYSTEM_NAMESPACE
-            || self.shared.as_ref().is_some_and(|shared| !shared.contains(namespace))
-        {
+        if self.shared.as_ref().is_some_and(|shared| !shared.contains(namespace)) {
             return self.caller.require_all(Access::Read);
         }
         scope::require(&self.member, &self.caller, Access::Read, namespace).await
@@ -60,7 +56,7 @@ impl Visibility {
     /// Fails only if the ledger had to be asked, and did not answer.
     pub(super) async fn includes(&self, namespace: &Namespace) -> Result<bool, Problem> {
         match self.require(namespace).await {
-            Err(problem) if problem.clone().into_response().status() == StatusCode::FORBIDDEN => Ok(false),
+            Err(problem) if problem.status() == StatusCode::FORBIDDEN => Ok(false),
             verdict => verdict.map(|()| true),
         }
     }
@@ -96,9 +92,19 @@ impl Visibility {
             return Ok(Some(json.to_vec()));
         };
         let is_visible = transaction.pointer("/operations/0").is_some();
+        let mut operations = transaction
+            .get("operations")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten();
+        let only_reads = operations.all(|operation| operation.get("kind").is_none_or(|kind| kind == "require"));
         let Some(fields) = transaction.as_object_mut().filter(|_| is_visible) else {
             return Ok(None);
         };
+        // The memo describes the writes, and the sender may not even know that a rule reads the caller's namespace.
+        if only_reads {
+            fields.insert("memo".to_owned(), "".into());
+        }
         // The cause of a failure may describe another namespace.
         fields.retain(|name, _| !matches!(name.as_str(), "detail" | "detail_message" | "rule"));
         fields.insert("failed_operation".to_owned(), Value::Null);

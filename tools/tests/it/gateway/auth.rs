@@ -91,6 +91,40 @@ fn tokens_are_added_limited_and_revoked_while_the_gateway_runs() {
     }
 }
 
+#[test]
+fn a_replaced_key_file_no_longer_signs() {
+    let network = Network::up(1);
+    for name in ["old", "new"] {
+        network.ok(&format!("key generate {name}.key"));
+        network.ok(&format!("member add {name} {name}.key --role writer"));
+    }
+    let install = |file| fs::rename(network.path(file), network.path("app.key")).unwrap();
+    install("old.key");
+    let [first, second] = ["first", "second"].map(|name| {
+        let grant = "--key app.key --access write --namespace default,quipu.system";
+        text(&network.ok(&format!("gateway token add {name} --dir gw {grant}"))["token"])
+    });
+    let gateway = Gateway::start(&network.path("genesis.toml"), &network.path("gw"), &[]);
+    let signer = |token| {
+        let id = text(&put(&gateway, token, "default").expect(200)["id"]);
+        text(&network.ok(&format!("tx show {id}"))["member"])
+    };
+    let wait_for_readiness = |status| {
+        wait_for("the readiness to change", || match gateway.get("/readyz") {
+            response if response.status == status => Ok(()),
+            response => Err(response),
+        });
+    };
+    assert_eq!(signer(&first), "old");
+    network.ok("member revoke old");
+    wait_for_readiness(503);
+    install("new.key");
+    wait_for_readiness(200);
+    assert_eq!(signer(&second), "new");
+    assert_eq!(put(&gateway, &second, "quipu.system").expect(403)["code"], "forbidden");
+    assert!(gateway.log().contains("no `urls` in [reads]"));
+}
+
 mod full_tier {
     use std::net::TcpStream;
     use std::path::Path;

@@ -201,7 +201,14 @@ fn every_read_has_the_nodes_answer() {
         for headers in [&[][..], &[RAW]] {
             let read = |api: &Api| {
                 let response = api.get(path, headers);
-                let headers = ["content-type", "quipu-height", "quipu-version"].map(|name| response.header(name));
+                let headers = [
+                    "content-type",
+                    "quipu-height",
+                    "quipu-version",
+                    "cache-control",
+                    "x-content-type-options",
+                ]
+                .map(|name| response.header(name));
                 format!("{} {headers:?} {}", response.status, response.body.escape_ascii())
             };
             // The node may add an empty block in between.

@@ -36,6 +36,12 @@ fn a_token_reads_only_its_namespaces() {
     );
     let refused = json!({"operations": [put("default", "key", "refused"), put("secret", "no", "secret-value")]});
     assert_eq!(gateway.post("/v1/apply", &refused).status, 422);
+    let read = json!({"op": "require", "namespace": "default", "key": "key", "present": true});
+    for (memo, own) in [("secret memo", read), ("shared memo", put("default", "other", "value"))] {
+        gateway
+            .post("/v1/apply", &json!({"operations": [own, secrets[0]], "memo": memo}))
+            .expect(200);
+    }
     let last = apply(&gateway, &[put("default", "last", "value")]);
     network.ok(&format!("receipt get {} --out last.receipt", text(&last["id"])));
 
@@ -47,7 +53,10 @@ fn a_token_reads_only_its_namespaces() {
         let events = api.watch(query, "").map(|(_, data)| data);
         let events = Vec::from_iter(events.take_while(|data| data["id"] != last["id"]));
         let seen = json!(events).to_string();
-        assert!(seen.contains("mixed") && seen.contains("refused"), "{seen}");
+        assert!(
+            ["mixed", "refused", "shared memo"].iter().all(|own| seen.contains(own)),
+            "{seen}"
+        );
         for hidden in ["secret", "rule_failed", "land", &text(&foreign["id"])] {
             assert!(!seen.contains(hidden), "{hidden}: {seen}");
         }
@@ -151,6 +160,8 @@ fn transactions_are_whole_redacted_or_refused(api: &Api, outcomes: [&Value; 3]) 
         assert_eq!(answers.map(|answer| answer.status), statuses);
     }
     assert_eq!(api.ok(&own).get("redacted"), None);
+    let schema = api.ok("/openapi.json")["components"]["schemas"]["Transaction"].to_string();
+    assert!(schema.contains("redacted"), "{schema}");
     let redacted = api.ok(&mixed);
     let visible = json!([{"kind": "put", "namespace": "default", "key": "key", "value": "mixed"}]);
     assert_eq!(

@@ -21,6 +21,10 @@ fn sharded_keys_are_read_by_their_plain_names() {
         let key = format!("city/{:03}", keys.len());
         let written = apply(&gateway, &[put("default", &key, "open")]);
         let (id, shard) = (text(&written["id"]), text(&written["shard"]));
+        assert_eq!(
+            api.ok(&format!("/v1/transactions/{id}?wait=certified"))["certified"],
+            true
+        );
         let value = api.ok(&format!("/v1/state/default/{key}"));
         assert_eq!(
             json!([value["key"], value["value"], value["shard"]]),
@@ -77,10 +81,18 @@ fn sharded_keys_are_read_by_their_plain_names() {
         assert!(!event.unwrap().contains("quipu.system"));
     }
 
+    for (length, status) in [(1022, 200), (1023, 400)] {
+        assert_eq!(
+            gateway.get(&format!("/v1/proof/default/{}", "k".repeat(length))).status,
+            status
+        );
+    }
+
     // The other shard's `local` is not the namespace that the token was given.
     let foreign = text(&network.ok("tx put key secret --namespace local --network shard2")["id"]);
     for (path, status) in [
         (format!("/v1/transactions/{foreign}").as_str(), 403),
+        (&format!("/v1/transactions/{foreign}?wait=committed"), 403),
         (&format!("/v1/transactions/{}", "ab".repeat(32)), 404),
         ("/v1/history/local/key?shard=shard2", 403),
         ("/v1/events?namespace=local&shard=shard2", 403),
