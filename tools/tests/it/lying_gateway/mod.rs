@@ -1,6 +1,7 @@
 //! The command line and the Rust client against a node that applies a write, and then lies about it.
 
 pub(crate) mod gateway;
+mod repeats;
 
 use std::fs;
 use std::sync::{Arc, Mutex};
