@@ -270,6 +270,7 @@ mod full_tier {
             caller.try_once("k", &puts(&["a"])).unwrap().expect(503)["code"],
             "outcome_unknown"
         );
+        network.run_text("gateway token revoke other --dir gateway").expect(0);
         add_token(&network, &gateway, "client.key", "default")
             .send("k", &puts(&["a"]))
             .expect(200);
