@@ -125,7 +125,7 @@ impl Deliveries {
         let earlier = match entry.read().await? {
             Some(State::Answered { status, body }) => return Ok((Reply { status, body }, true)),
             Some(State::Signed { write, is_sharded }) => {
-                let written = ledgers.settle(&write).await.map_err(unknown)?;
+                let written = Box::pin(ledgers.settle(&write)).await.map_err(unknown)?;
                 written.map(|written| Reply::of(&Ok(written), &[], is_sharded))
             }
             None => None,
@@ -133,7 +133,10 @@ impl Deliveries {
         let is_replay = earlier.is_some();
         let (reply, is_final) = match earlier {
             Some(reply) => (reply, true),
-            None => deliver(caller, Some(entry.clone()), ledgers, plan.await?).await?,
+            None => match plan.await {
+                Ok(write) => deliver(caller, Some(entry), ledgers, write).await?,
+                Err(problem) => unsigned(problem.into()),
+            },
         };
         if is_final {
             let Reply { status, body } = reply.clone();
@@ -231,8 +234,9 @@ async fn deliver(
         Reply::of(&result, &write.origins, is_sharded),
         attempts.latest.lock().take(),
     );
-    let (Err(error), Some(latest)) = (&result, latest) else {
-        return Ok((reply, result.is_ok()));
+    let Err(error) = &result else { return Ok((reply, true)) };
+    let Some(latest) = latest else {
+        return Ok(unsigned(reply));
     };
     match error {
         LinkedError::Write(_, WriteError::Unrecorded(cause)) => Err(store_failure(cause)),
@@ -241,8 +245,10 @@ async fn deliver(
         // After a failure, the caller may try again with a new key. So the node's word is not enough.
         LinkedError::Write(_, WriteError::Failed { .. } | WriteError::RuleFailed { .. })
         | LinkedError::Aborted(..)
-        | LinkedError::RuleFailed(..) => match ledgers.settle(&latest).await.map_err(unknown)? {
+        | LinkedError::RuleFailed(..) => match Box::pin(ledgers.settle(&latest)).await.map_err(unknown)? {
             Some(written) => Ok((Reply::of(&Ok(written), &[], is_sharded), true)),
+            // The caller is told to repeat the request, which must then be tried again.
+            None if reply.status == StatusCode::CONFLICT => Ok((reply, false)),
             None => Ok((reply, true)),
         },
         // These have no proof, but nothing is signed after a final reply.
@@ -252,6 +258,13 @@ async fn deliver(
         ) => Ok((reply, true)),
         _ => Err(unknown(error)),
     }
+}
+
+/// A reply for which nothing was signed, and whether it is final. After a refusal the caller may use a new key, so a
+/// delayed copy of the request must be refused too. An invalid request can be corrected under the same key.
+fn unsigned(reply: Reply) -> (Reply, bool) {
+    let is_refusal = reply.status == StatusCode::UNPROCESSABLE_ENTITY;
+    (reply, is_refusal)
 }
 
 fn retryable(kind: ProblemType, detail: &str) -> Problem {

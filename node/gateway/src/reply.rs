@@ -10,12 +10,15 @@ use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Reason;
 use quipu_node::api::http::shared::{Digest, Number, Problem, ProblemType, TOO_LARGE};
 use serde::Serialize;
+use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::planner::PlanError;
 
 const RETRY_MS: u64 = 1000;
 const RETRY_HINT: &str = "retry after the time in Retry-After; for a write, send the same Idempotency-Key";
+/// The code for a failed condition that the gateway has added to the caller's operations.
+const OUTDATED: &str = "conflict";
 /// Refusals that a retry can overcome. The gateway routes keys itself, so `NotRouted` shows an outdated cache.
 const TEMPORARY: [Detail; 4] = [
     Detail::Locked,
@@ -116,6 +119,15 @@ impl Reply {
         Self::json(StatusCode::OK.as_u16(), &view)
     }
 
+    /// Whether the write has failed only because its plan was outdated. Delivery verifies a failure before it replies.
+    pub(crate) fn needs_new_plan(&self) -> bool {
+        self.status == StatusCode::CONFLICT
+            && serde_json::from_slice::<Value>(&self.body).is_ok_and(|problem| {
+                let code = problem.get("code").and_then(Value::as_str);
+                code == Some(OUTDATED) || code == Some(Detail::NotRouted.code())
+            })
+    }
+
     pub(crate) fn json(status: u16, view: &impl Serialize) -> Self {
         let body = serde_json::to_vec(view).unwrap_or_default();
         Self { status, body }
@@ -173,7 +185,7 @@ impl Refusal {
             matches!(reason, Some(Reason::RequirementFailed { .. })) && error.detail().is_none() && origin.is_none();
         Self {
             problem: if is_outdated {
-                conflict("conflict", error.to_string())
+                conflict(OUTDATED, error.to_string())
             } else {
                 problem(error)
             },
@@ -209,16 +221,13 @@ fn refused(code: &'static str, detail: String) -> Problem {
     if TEMPORARY.map(Detail::code).contains(&code) {
         return conflict(code, detail);
     }
-    let hint = "nothing was changed; remove the cause, and send the request with a new Idempotency-Key";
-    Problem::new(
-        (
-            code,
-            StatusCode::UNPROCESSABLE_ENTITY,
-            "The ledger refuses the write",
-            hint,
-        ),
-        detail,
-    )
+    let hint = if code == Detail::IdUsed.code() {
+        "an earlier request with this id or Idempotency-Key was applied; check it first, as a new one could pay twice"
+    } else {
+        "nothing was changed; remove the cause, and send the request with a new Idempotency-Key"
+    };
+    let title = "The ledger refuses the write";
+    Problem::new((code, StatusCode::UNPROCESSABLE_ENTITY, title, hint), detail)
 }
 
 /// The problem for an error of the client.

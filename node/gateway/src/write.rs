@@ -5,6 +5,7 @@ mod request;
 pub(crate) mod routes;
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,8 @@ use crate::{reply, scope};
 
 /// How long the gateway discards the body of a refused request.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a write is planned, if the state keeps changing before it is executed.
+const MAX_PLANS: usize = 3;
 
 /// What is to be signed.
 pub(crate) struct Write {
@@ -139,17 +142,24 @@ impl WriteRequest {
         for namespace in &namespaces {
             scope::require(&member, caller, Access::Write, namespace).await?;
         }
-        let options = PlanOptions {
-            owned: Vec::new(),
-            owner: envelope.owner,
-            default_id: &|index| payment_id(caller.id(), headers, index),
-            has_memo: !memo.is_empty(),
-        };
-        let plan = plan(&member, &*draft, &namespaces, options, memo);
         let request = fingerprint(self.parts.uri.path(), self.format == BodyFormat::Json, &self.body);
-        let delivery = (self.gateway.deliveries).run(caller.id(), headers, request, &member.ledgers, plan);
-        let (mut reply, is_replay) = delivery.await;
-        member.record_write(&namespaces, reply.status == StatusCode::OK);
+        let mut retries = 1..MAX_PLANS;
+        let (mut reply, is_replay) = loop {
+            let options = PlanOptions {
+                owned: Vec::new(),
+                owner: envelope.owner.clone(),
+                default_id: &|index| payment_id(caller.id(), headers, index),
+                has_memo: !memo.is_empty(),
+            };
+            // Pinned here, so that the futures below hold a reference to it instead of a copy each.
+            let plan = pin!(plan(&member, &*draft, &namespaces, options, memo.clone()));
+            let delivery = (self.gateway.deliveries).run(caller.id(), headers, request, &member.ledgers, plan);
+            let (reply, is_replay) = delivery.await;
+            member.record_write(&namespaces, reply.status == StatusCode::OK);
+            if !reply.needs_new_plan() || retries.next().is_none() {
+                break (reply, is_replay);
+            }
+        };
         if self.must_certify {
             reply = Box::pin(certified::verify(&member.ledgers, reply)).await?;
         }

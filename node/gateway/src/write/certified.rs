@@ -25,7 +25,7 @@ pub(super) async fn verify(ledgers: &Ledgers, reply: Reply) -> Result<Reply, Pro
     let mut answer: Map<String, Value> = serde_json::from_slice(&reply.body).unwrap_or_default();
     if let Err(cause) = prove(ledgers, &mut answer).await {
         let id = hash(&answer, "id").or_else(|| hash(&answer, "intent"));
-        let id = id.map(|id| id.to_string()).unwrap_or_default();
+        let id = id.map_or_else(|| "an earlier payment".to_owned(), |id| id.to_string());
         return Err(unknown(format!(
             "a node has reported the outcome of {id}, but it is not proven: {cause}"
         )));
@@ -37,7 +37,7 @@ fn hash(answer: &Map<String, Value>, field: &str) -> Option<Hash> {
     answer.get(field)?.as_str()?.parse().ok()
 }
 
-/// Marks `answer` as certified, unless it names no transaction, because that of a repeated payment has been pruned.
+/// Marks `answer` as certified, and gives it the receipt's height and position.
 async fn prove(ledgers: &Ledgers, answer: &mut Map<String, Value>) -> Result<(), Unproven> {
     let ledger = match answer.get("shard").and_then(Value::as_str) {
         Some(name) if name != ledgers.first().name => linked_shard(ledgers, name).await?,
@@ -50,7 +50,7 @@ async fn prove(ledgers: &Ledgers, answer: &mut Map<String, Value>) -> Result<(),
             .deciding_transaction(intent)
             .await?
             .ok_or("no node has the decision")?,
-        (None, None) => return Ok(()),
+        (None, None) => return Err("its block is pruned; without wait=certified you get the node's answer".into()),
     };
     let receipt = ledger.client.receipt(id, ledger.timeout).await?;
     let was_applied = match intent {

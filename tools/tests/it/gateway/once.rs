@@ -23,7 +23,7 @@ pub(crate) fn puts(keys: &[&str]) -> Request {
     ("/v1/apply", json!({"operations": operations}))
 }
 
-fn payment(amount: usize) -> Request {
+pub(crate) fn payment(amount: usize) -> Request {
     let body = json!({"namespace": "cash", "asset": "EUR", "to": "client/savings", "amount": amount.to_string()});
     ("/v1/payments", body)
 }
@@ -75,7 +75,7 @@ fn signatures(gateway: &Gateway) -> usize {
     gateway.log().matches(" signed ").count()
 }
 
-fn bank(nodes: u32) -> Network {
+pub(crate) fn bank(nodes: u32) -> Network {
     let network = Network::up(nodes);
     network.ok("namespace add cash --policy assets --writers everyone");
     for command in ["define EUR --decimals 0", "open client/savings --asset EUR"] {
@@ -138,7 +138,26 @@ fn a_payment_is_made_once_even_by_a_gateway_that_does_not_know_its_key() {
     wait_until("the key has expired", || {
         two.send("k", &payment(6)).expect(422)["code"] == "id_used"
     });
+    assert!(text(&two.send("k", &payment(6)).expect(422)["hint"]).contains("could pay twice"));
     assert_eq!(savings(&network), "5");
+}
+
+#[test]
+fn a_refusal_before_signing_is_final_but_an_invalid_request_is_not() {
+    let network = bank(1);
+    let (_gateway, caller) = start(&network, "gateway", &[]);
+    let open = json!({"op": "open", "namespace": "cash", "asset": "USD", "account": "client/savings"});
+    let open = ("/v1/apply", json!({"operations": [open]}));
+    let refusal = caller.send("open", &open).expect(422);
+    assert_eq!(
+        (&refusal["code"], &refusal["id"]),
+        (&json!("unknown_asset"), &Value::Null)
+    );
+    network.ok("asset define USD --decimals 0 --namespace cash");
+    assert_eq!(caller.send("open", &open).expect(422), refusal);
+
+    caller.send("pay", &payment(0)).expect(400);
+    caller.send("pay", &payment(1)).expect(200);
 }
 
 /// A node, and a gateway that has read all it needs to sign a put.

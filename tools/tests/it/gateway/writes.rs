@@ -194,10 +194,10 @@ fn a_token_reaches_only_its_namespaces_and_their_real_companions() {
         .send("PUT", "/v1/state/deeds/b", &[], br#"{"value": "", "owner": "client"}"#)
         .expect(400);
 
-    // Concurrent puts race to claim a new key. Those that lose are told to retry.
+    // Concurrent puts race to claim a new key. The gateway plans those that lose again.
     std::thread::scope(|scope| {
         for _ in 0..8 {
-            scope.spawn(|| assert!(matches!(apply(&gateway, "deeds", &[put("c")]).status, 200 | 409)));
+            scope.spawn(|| apply(&gateway, "deeds", &[put("c")]).expect(200));
         }
     });
     network.ok("member revoke bob");
@@ -261,6 +261,19 @@ fn keys_go_to_their_shards_and_span_them_atomically() {
     let intent = text(&certified(&[delete, require("1")])["intent"]);
     network.run(&format!("get {two}")).expect(4);
     assert!(gateway.log().contains(&intent));
+
+    // The gateway remembers this namespace as not sharded, so the put fails once. That is not the key's outcome.
+    network.ok("namespace add late --writers everyone");
+    apply(
+        &gateway,
+        "late",
+        &[json!({"op": "require", "key": "a", "absent": true})],
+    )
+    .expect(200);
+    network.ok("shard init --namespace late");
+    let key = [("Idempotency-Key", "k")];
+    let routed = gateway.send("PUT", "/v1/state/late/a", &key, br#"{"value": "1"}"#);
+    assert!(routed.expect(200)["shard"].is_string());
 }
 
 #[test]

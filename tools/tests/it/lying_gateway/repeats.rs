@@ -7,7 +7,7 @@ use quipu_ledger::block::{Block, Header};
 use quipu_node::clock::wall;
 
 use super::*;
-use crate::gateway::once::{puts, start, versions};
+use crate::gateway::once::{bank, payment, puts, start, versions};
 use crate::run::daemon;
 
 impl Deceived {
@@ -78,6 +78,27 @@ async fn a_repeat_finishes_the_write_that_a_shard_has_denied() {
     assert_eq!(
         caller.send("refused", &refused).expect(422)["code"],
         "requirement_failed"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn an_earlier_payment_in_a_block_that_a_node_withholds_is_not_certified() {
+    let network = bank(1);
+    network.down();
+    let test = Deceived::start(network, &["node1"]);
+    let ((_gateway, caller), mut request) = (start(&test.network, "gateway", &[]), payment(1));
+    request.1["id"] = "a".into();
+    let first = caller.send("first", &request).expect(200);
+    let paid_at = Height(first["height"].as_str().unwrap().parse().unwrap());
+    test.answer_reads(move |request| {
+        let pruned = ResponseBody::Unavailable(Unavailable::NotKnownHere { from: Height(99) });
+        matches!(request, RequestBody::Block { height } if *height == Some(paid_at)).then_some(pruned)
+    });
+    assert!(caller.send("again", &request).expect(200)["id"].is_null());
+    request.0 = "/v1/payments?wait=certified";
+    assert_eq!(
+        caller.try_once("again", &request).unwrap().expect(503)["code"],
+        "outcome_unknown"
     );
 }
 
