@@ -30,7 +30,10 @@ public final class Example {
     private final String gateway;
     private final String authorization;
 
-    /** A final error, which a retry would not change. The message has the status and the problem's JSON. */
+    /**
+     * An error that a retry would not change. The message has the status and the problem's JSON. After a lost answer, a
+     * 401 or 403 does not show that the write has failed: restore your access, and repeat it with the same key.
+     */
     static final class RefusedException extends Exception {
         private static final long serialVersionUID = 1;
 

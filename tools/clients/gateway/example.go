@@ -30,7 +30,8 @@ const (
 	timeout = 45 * time.Second
 )
 
-// errRefused marks a final error, which a retry would not change.
+// errRefused marks an error that a retry would not change. After a lost answer, a 401 or 403 does not show that the
+// write has failed: restore your access, and repeat it with the same key.
 var errRefused = errors.New("refused")
 
 type gateway struct {
