@@ -1,5 +1,5 @@
-//! The column `value_json`. One value that PostgreSQL's `jsonb` refused would stop the mirror for good, so the limits
-//! here are well within the server's. SQLite gets the same values, so that both databases give the same answers.
+//! The column `value_json`. One value that PostgreSQL's `jsonb` refused would stop the mirror permanently, so the
+//! limits here are well within the server's. SQLite gets the same values, so that both databases give the same answers.
 
 use serde::de::IgnoredAny;
 

@@ -74,7 +74,7 @@ struct Target {
 /// a locked key, and corrects the [`DeclaredReads`].
 ///
 /// Each successor is added to the `journal` under the record's number. Otherwise a node could tell a resumed import that
-/// the first transaction failed with `wrong_shard`, and have the record signed anew although a successor was applied.
+/// the first transaction failed with `wrong_shard`, and have the record signed again although a successor was applied.
 pub(super) async fn finish(
     client: &Client,
     transaction: &SignedTransaction,
