@@ -18,6 +18,7 @@ use quipu_testkit::{Process, reserve_address};
 use serde_json::Value;
 
 use crate::run::command;
+use crate::run::network::{Network, create_ledger};
 
 const STARTED: &str = "the gateway has started";
 
@@ -96,6 +97,16 @@ impl Gateway {
         all.extend(headers);
         try_send(self.address, method, path, &all, body).unwrap()
     }
+}
+
+/// Two running shards of one node each, which can be restarted.
+pub(crate) fn two_shards() -> Network {
+    let network = Network::none();
+    for name in ["shard1", "shard2"] {
+        create_ledger(&network.path(name), name, 1, &[network.dir(), &network.path(name)]);
+    }
+    network.ok("network up --shards 2 --nodes 1 --detach");
+    network
 }
 
 /// Sends one request with only these headers. It uses HTTP/1.0, so the response is never chunked.

@@ -32,6 +32,10 @@ pub(crate) fn payment(amount: usize) -> Request {
 pub(crate) struct Caller(SocketAddr, String);
 
 impl Caller {
+    fn of(gateway: &Gateway) -> Self {
+        Self(gateway.address, format!("Bearer {}", gateway.token))
+    }
+
     pub(crate) fn try_once(&self, key: &str, (route, body): &Request) -> std::io::Result<Response> {
         let headers = [
             ("Authorization", &*self.1),
@@ -53,7 +57,7 @@ impl Caller {
 
 pub(crate) fn start(network: &Network, name: &str, args: &[&str]) -> (Gateway, Caller) {
     let gateway = Gateway::start(network.dir(), &network.path(name), args);
-    let caller = Caller(gateway.address, format!("Bearer {}", gateway.token));
+    let caller = Caller::of(&gateway);
     (gateway, caller)
 }
 
@@ -196,9 +200,12 @@ fn a_write_outlives_its_caller() {
 
 #[test]
 fn payments_and_puts_happen_once_while_the_gateway_and_the_leader_are_killed() {
+    write_during_kills(&bank(3), by_tier(120, 1000));
+}
+
+fn write_during_kills(network: &Network, count: usize) {
     const CALLERS: usize = 8;
-    let (count, network) = (by_tier(120, 1000), bank(3));
-    let (mut gateway, caller) = start(&network, "gateway", &[]);
+    let (mut gateway, caller) = start(network, "gateway", &[]);
     let (next, kills) = (AtomicUsize::new(1), AtomicUsize::new(0));
     // The ledger pays an id once whatever the gateway does, so only the puts test the store.
     let send = |number| {
@@ -241,17 +248,30 @@ fn payments_and_puts_happen_once_while_the_gateway_and_the_leader_are_killed() {
         );
         assert_eq!(send(number), first);
     }
-    assert_eq!(savings(&network), (count * (count + 1) / 2).to_string());
+    assert_eq!(savings(network), (count * (count + 1) / 2).to_string());
     let history = network.ok("history a --limit 1000");
-    assert_eq!((versions(&network, "a"), &history["next"]), (count, &Value::Null));
+    assert_eq!((versions(network, "a"), &history["next"]), (count, &Value::Null));
 }
 
 mod full_tier {
+    mod blocked;
+    mod restored;
+
     use std::fs;
     use std::path::PathBuf;
     use std::process::Command;
 
     use super::*;
+
+    #[test]
+    #[ignore = "the quick tier does this on Raft"]
+    fn payments_and_puts_happen_once_on_paxos() {
+        let network = bank(3);
+        network.down();
+        network.ok("network up --detach --engine paxos");
+        write_during_kills(&network, 240);
+        assert_eq!(wait_for_leader(|| network.status())["engine"], "paxos");
+    }
 
     #[test]
     #[ignore = "waits for a transaction to expire"]

@@ -1,13 +1,16 @@
-//! Fuzzing of all routes from the gateway's OpenAPI description, and tests that wait for a timeout.
+//! Fuzzing of all routes from the gateway's OpenAPI description, and tests that wait for a timeout or a restart.
 
 use std::fs;
 use std::process::Command;
 
+use quipu_testkit::ScriptedServer;
 use rustix::process::Signal;
 
 use super::{Api, apply, populated, put, start};
+use crate::gateway::{Gateway, two_shards};
 use crate::run::network::{Network, signal};
-use crate::run::text;
+use crate::run::{said, text};
+use crate::site::{replace_file, surroundings};
 
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance,\
                       unsupported_method,ignored_auth";
@@ -87,4 +90,89 @@ fn reads_and_streams_leave_a_frozen_node() {
     let written = apply(&gateway, &[put("default", "key", "value")]);
     assert_eq!(api.ok("/v1/state/default/key")["value"], "value");
     assert_eq!(events.next().unwrap().1["id"], written["id"]);
+}
+
+#[test]
+#[ignore = "restarts a shard"]
+fn a_shard_gets_only_the_token_of_its_own_section() {
+    let network = two_shards();
+    network.ok("namespace add local --writers everyone");
+    let id = text(&network.ok("tx put key value --namespace local --network shard2")["id"]);
+    network.ok("network down --dir shard2");
+    let file = network.path("shard2/node1/node.toml");
+    let token = "\n[[http.tokens]]\nname = 'gateway'\n\
+                 sha256 = 'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad'";
+    fs::write(&file, fs::read_to_string(&file).unwrap() + token).unwrap();
+    fs::write(network.path("node.token"), "abc").unwrap();
+    let up = network.ok("network up --dir shard2 --detach");
+    let (path, token_file) = (format!("/v1/transactions/{id}"), "token_file = '../node.token'");
+
+    let refused = start(&network, &format!("[reads]\n{token_file}"))
+        .get(&path)
+        .expect(503);
+    assert!(
+        text(&refused["detail"]).contains("needs one; see [reads.shards.shard2]"),
+        "{refused}"
+    );
+    for name in ["shard2", &text(&up["network"])] {
+        let url = &up["nodes"][0]["http"];
+        let gateway = start(
+            &network,
+            &format!("[reads.shards.{name}]\nurls = [{url}]\n{token_file}"),
+        );
+        let api = Api::of(&gateway);
+        assert_eq!(api.ok(&path)["status"], "applied");
+        assert_eq!(
+            api.watch("shard=shard2&namespace=local&from=1", "").next().unwrap().1["id"],
+            id
+        );
+    }
+}
+
+/// Prints a key set, with two of its tokens, which expire in one hour and in three.
+const ISSUE_TOKENS: &str = "
+const { generateKeyPairSync, sign } = require('node:crypto');
+const { publicKey, privateKey } = generateKeyPairSync('ed25519', { publicKeyEncoding: { format: 'jwk' } });
+const tokens = [1, 3].map((hours) => {
+  const claims = { iss: 'http://localhost', aud: 'gw', sub: 'shop', exp: Math.floor(Date.now() / 1000) + hours * 3600 };
+  const body = [{ alg: 'EdDSA' }, claims].map((it) => Buffer.from(JSON.stringify(it)).toString('base64url')).join('.');
+  return body + '.' + sign(null, Buffer.from(body), privateKey).toString('base64url');
+});
+console.log(JSON.stringify({ keys: [publicKey], tokens }));";
+
+#[test]
+#[ignore = "waits for the gateway to check a token again"]
+fn a_stream_ends_when_its_oidc_token_expires_and_resumes_with_the_next() {
+    let Some(node) = quipu_testkit::find_program("node") else {
+        return quipu_testkit::skip("no Node.js");
+    };
+    let (network, issued) = (
+        Network::up(1),
+        said(Command::new(node).args(["-e", ISSUE_TOKENS])).json(),
+    );
+    let keys = ScriptedServer::answer(200, "", &issued.to_string());
+    let url = ScriptedServer::start(move |_, _| Some(keys.clone())).unwrap().endpoint;
+    let config = format!(
+        "[oidc]\nissuer = 'http://localhost'\njwks_uri = '{url}'\naudience = 'gw'\n[[oidc.callers]]\n\
+         claims = {{ sub = 'shop' }}\nkey = 'client.key'\nnamespaces = ['default']\naccess = 'read'"
+    );
+    fs::write(network.path("sso.toml"), config).unwrap();
+    let mut command = network.plain(&["gateway", "--config", "sso.toml"]);
+    command.envs(surroundings(network.dir()));
+    let gateway = Gateway::spawn(command, &network.path("gateway"));
+    let [old, new] = [0, 1].map(|index| Api::new(gateway.address, &text(&issued["tokens"][index])));
+    let [mut expiring, lasting] = [&old, &new].map(|api| api.watch("only=transactions", ""));
+    network.ok("tx put key first");
+    let (position, _) = expiring.next().unwrap();
+
+    replace_file(&network.path("clock"), "7200");
+    assert_eq!(
+        old.get("/v1/status", &[]).expect(401)["detail"],
+        "the token has expired"
+    );
+    assert_eq!(expiring.next(), None);
+    let second = network.ok("tx put key second");
+    for (mut events, index) in [(lasting, 1), (new.watch("only=transactions", &position), 0)] {
+        assert_eq!(events.nth(index).unwrap().1["id"], second["id"]);
+    }
 }

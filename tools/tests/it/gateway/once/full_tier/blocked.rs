@@ -1,0 +1,98 @@
+//! The gateway is killed while a transaction and an intent wait for a key.
+
+use quipu_genesis::ceremony::read_complete;
+use quipu_ledger::shard::{Bucket, Ring};
+
+use super::*;
+use crate::gateway::two_shards;
+use crate::run::network::create_ledger;
+use crate::run::words;
+
+/// For each shard, a key that is a tag. Its bucket is among the first that the shard would hand over.
+fn keys(network: &Network) -> [String; 2] {
+    let genesis = |name| read_complete(&network.path(name).join("genesis.toml")).unwrap();
+    let ids = ["shard1", "shard2"].map(|name| genesis(name).network_id());
+    ids.map(|id| {
+        let (buckets, bucket) = (Ring::new(ids.into()).buckets_of(id), |key: &String| {
+            Bucket::of(key.as_bytes())
+        });
+        let keys = (0..4096).map(|number| format!("{{{number}}}"));
+        keys.filter(|key| buckets.contains(bucket(key)))
+            .min_by_key(bucket)
+            .unwrap()
+    })
+}
+
+/// Prepares an intent that puts `key` on the second shard, and that `home` decides.
+fn lock(network: &Network, key: &str, home: &str) {
+    fs::write(network.path("leg"), puts(&[key]).1["operations"].to_string()).unwrap();
+    let new = format!("new holder --home {home} --leg shard2 client leg");
+    for line in [new.as_str(), "sign holder", "send holder --until prepared"] {
+        network.ok(&format!("intent {line} --network shard2"));
+    }
+}
+
+/// Writes `blocked` alone and together with `free`. Calls `release` when the repeats are waiting too.
+fn kill_and_repeat(network: &Network, [free, blocked]: &[String; 2], release: impl Fn()) {
+    let (mut gateway, caller) = start(network, "gateway", &[]);
+    let requests = [("id", puts(&[blocked])), ("intent", puts(&[free, blocked]))];
+    let lines = |gateway: &Gateway| [" id=", " intent="].map(|field| gateway.log().matches(field).count());
+    let wait_for_retries = |gateway: &Gateway, has_ended: &dyn Fn() -> bool| {
+        let before = lines(gateway);
+        wait_until("both writes are signed again", || {
+            assert!(!has_ended(), "a blocked write has an outcome");
+            lines(gateway)
+                .into_iter()
+                .zip(before)
+                .all(|(now, before)| now > before + 2)
+        });
+    };
+    thread::scope(|scope| {
+        let threads = requests
+            .each_ref()
+            .map(|(key, request)| scope.spawn(|| caller.send(key, request).expect(200)));
+        let has_ended = || threads.iter().any(thread::ScopedJoinHandle::is_finished);
+        wait_for_retries(&gateway, &has_ended);
+        gateway.kill();
+        gateway.restart();
+        wait_for_retries(&gateway, &has_ended);
+        release();
+    });
+    assert_eq!(network.ok("intent list")["intents"], json!([]));
+}
+
+#[test]
+#[ignore = "starts two shards, and waits at a lock"]
+fn writes_that_wait_for_a_lock_happen_once() {
+    let network = two_shards();
+    let keys = keys(&network);
+    lock(&network, &keys[1], "shard1");
+    kill_and_repeat(&network, &keys, || drop(network.ok("intent send holder")));
+    assert_eq!(keys.map(|key| versions(&network, &key)), [1, 3]);
+}
+
+#[test]
+#[ignore = "moves half of the buckets"]
+fn writes_that_wait_for_a_moving_bucket_happen_once() {
+    let network = two_shards();
+    let (keys, dir) = (keys(&network), network.path("home"));
+    // The move stalls at a lock on another key of the bucket, for as long as that intent's home is paused.
+    create_ledger(&dir, "home", 1, &[network.dir(), &dir]);
+    let home = daemon::start(&dir, "node1");
+    network.ok("link add home --both --network shard2");
+    lock(&network, &format!("{}/other", keys[1]), "home");
+    home.pause();
+    let mover = network.command(&words("shard remove shard2 --timeout 120s"));
+    let mover = Process::spawn(mover, &network.path("mover.log"));
+    mover.wait_until("the bucket is frozen", || {
+        let listed = network.ok("shard list");
+        listed["shards"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|shard| shard["frozen"] == "64")
+    });
+    kill_and_repeat(&network, &keys, || home.resume());
+    assert!(mover.wait_for_exit().success());
+    assert_eq!(keys.map(|key| versions(&network, &key)), [1, 2]);
+}
