@@ -2,11 +2,12 @@
 //!
 //! Invariants, for one key:
 //! - Only the request that holds the key's [lock](locks) signs, sends or stores anything.
-//! - Signed bytes are durable before they are sent. The ledger executes the same bytes at most once.
+//! - Signed bytes are logged, then durable, and only then sent. The ledger executes the same bytes at most once.
 //! - They are replaced by another attempt only after the client has established that they have had no effect.
 //! - A refusal is durable before it is reported, because a repeat would otherwise try again and might succeed. A success
 //!   needs no second fsync, because a repeat can derive it from the signed bytes.
 
+mod group_commit;
 mod key;
 mod locks;
 mod record;
@@ -30,13 +31,12 @@ use quipu_node::api::http::shared::{Problem, ProblemType};
 
 use self::key::Key;
 pub(crate) use self::key::{fingerprint, payment_id};
-use self::locks::Locks;
 use self::record::{Fingerprint, Record, State};
 use self::store::Store;
 pub(crate) use self::store::StoreError;
-use crate::audit;
 use crate::reply::{self, Reply};
 use crate::write::Write;
+use crate::{audit, log};
 
 /// How long a repeat waits for a request with the same key.
 const MAX_LOCK_WAIT: Duration = Duration::from_secs(10);
@@ -65,7 +65,6 @@ const STORE_UNAVAILABLE: ProblemType = (
 #[derive(Debug)]
 pub(crate) struct Deliveries {
     store: Arc<Store>,
-    locks: Locks,
 }
 
 impl Deliveries {
@@ -73,7 +72,6 @@ impl Deliveries {
     pub(crate) fn open(dir: &Path, network: NetworkId, retention: Duration) -> Result<Self, StoreError> {
         Ok(Self {
             store: Arc::new(Store::open(&dir.join("idempotency"), network, retention)?),
-            locks: Locks::default(),
         })
     }
 
@@ -113,12 +111,12 @@ impl Deliveries {
             key,
             fingerprint,
         };
-        let lock = match self.locks.try_lock(key) {
+        let lock = match self.store.locks.try_lock(key) {
             Ok(lock) => lock,
             Err(_) => {
                 // A different request is refused without waiting.
                 entry.read().await?;
-                let lock = tokio::time::timeout(MAX_LOCK_WAIT, self.locks.lock(key)).await;
+                let lock = tokio::time::timeout(MAX_LOCK_WAIT, self.store.locks.lock(key)).await;
                 lock.map_err(|_| retryable(KEY_IN_USE, "the first request has no outcome yet"))?
             }
         };
@@ -182,13 +180,16 @@ struct Attempts {
 
 impl Journal for Attempts {
     fn record(&self, write: SignedWrite) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + '_>> {
-        match &write {
+        log::buffered(|| match &write {
             SignedWrite::Transaction(signed) => audit::transaction(&self.caller, signed),
             SignedWrite::Intent(signed) => audit::intent(&self.caller, signed),
-        }
+        });
         *self.latest.lock() = Some(write.clone());
         Box::pin(async move {
-            let Some(entry) = &self.entry else { return Ok(()) };
+            let Some(entry) = &self.entry else {
+                log::flush();
+                return Ok(());
+            };
             let is_sharded = self.is_sharded;
             let record = Record::new(entry.fingerprint, State::Signed { write, is_sharded });
             entry.store.put(entry.key, &record).await

@@ -63,7 +63,8 @@ async fn has_leader(gateway: &Gateway) -> bool {
     for key in gateway.auth.keys() {
         reads.push(async move {
             // A gateway that is not ready gets no request that would open a new key.
-            let Ok(Ok(member)) = tokio::time::timeout(CHECK_TIMEOUT, gateway.open_key(&key)).await else {
+            let Ok(Ok(member)) = tokio::time::timeout(CHECK_TIMEOUT, gateway.open_key(&key, Instant::now())).await
+            else {
                 return false;
             };
             member

@@ -7,7 +7,7 @@
 //! | Accepted by the node's listener, with its timeouts, TLS and quotas | `server` |
 //! | Authenticated, and mapped to a member key and namespaces | `auth`, `config`, `member` |
 //! | Parsed, and checked against those namespaces | `planner`, `scope` |
-//! | Looked up by its idempotency key; or else planned, signed, recorded and sent | `delivery`, `audit` |
+//! | Looked up by its idempotency key; or else planned, signed, recorded and sent | `delivery`, `audit`, `log` |
 //! | Answered | `reply` |
 //!
 //! `reads` serves the reads and events of the node's API, `health` the probes, and `openapi` the description.
@@ -25,6 +25,7 @@ mod auth;
 mod config;
 mod delivery;
 mod health;
+mod log;
 mod member;
 mod openapi;
 mod planner;
@@ -36,5 +37,6 @@ mod state;
 mod write;
 
 pub use self::config::{Access, ConfigError, ConfigFile, Grant};
+pub use self::log::LogWriter;
 pub use self::planner::{Connect, Draft, PlanError, PlanOptions, Planned, Planner, Source};
 pub use self::server::{Server, Settings, StartError};

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::http::{Method, Uri};
@@ -20,7 +20,7 @@ use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Semaphore, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::auth::Authenticator;
 use crate::config::{ConfigError, ConfigFile};
@@ -143,7 +143,7 @@ impl Server {
             members: parking_lot::Mutex::default(),
         }));
         for key in gateway.auth.keys() {
-            gateway.open_key(&key).await.map_err(StartError::Key)?;
+            gateway.open_key(&key, Instant::now()).await.map_err(StartError::Key)?;
         }
         let handle = |kind| signal(kind).map_err(StartError::Signals);
         let signals = [

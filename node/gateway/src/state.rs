@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
@@ -33,10 +34,17 @@ pub(crate) struct GatewayState {
     pub(crate) writes: Arc<Semaphore>,
     pub(crate) stopping: watch::Receiver<bool>,
     /// By the name of the key in the configuration.
-    pub(crate) members: Mutex<BTreeMap<String, (FileVersion, MemberSlot)>>,
+    pub(crate) members: Mutex<BTreeMap<String, KeySlot>>,
 }
 
-type MemberSlot = Arc<OnceCell<Arc<Member>>>;
+/// The member of one version of a key file.
+#[derive(Default)]
+pub(crate) struct KeySlot {
+    version: FileVersion,
+    /// Just before `version` was last read.
+    checked_at: Option<Instant>,
+    member: Arc<OnceCell<Arc<Member>>>,
+}
 
 impl Deref for Gateway {
     type Target = GatewayState;
@@ -47,24 +55,29 @@ impl Deref for Gateway {
 }
 
 impl Gateway {
-    /// The member of a configured key. The cause of a failure names local files, so only the log has it.
-    pub(crate) async fn member(&self, key: &str) -> Result<Arc<Member>, Problem> {
-        self.open_key(key).await.map_err(|error| {
+    /// The member that signs for `caller`. The cause of a failure names local files, so only the log has it.
+    pub(crate) async fn member(&self, caller: &Caller) -> Result<Arc<Member>, Problem> {
+        let key = caller.key();
+        self.open_key(key, caller.authenticated_at).await.map_err(|error| {
             tracing::error!(key, error, "cannot open a member key");
             Problem::new(SIGNER_UNAVAILABLE, "the gateway cannot open the caller's key").with_retry_after(1000)
         })
     }
 
     /// Opens a key at its first use, and again if its file has changed: the file may now hold another member's key.
-    pub(crate) async fn open_key(&self, key: &str) -> Result<Arc<Member>, String> {
-        let version = file_version(key.strip_prefix(AGENT_PREFIX).unwrap_or(key).as_ref());
+    /// Any check of the file after `requested_at` suffices, so a burst of requests shares one.
+    pub(crate) async fn open_key(&self, key: &str, requested_at: Instant) -> Result<Arc<Member>, String> {
         let slot = {
             let mut members = self.members.lock();
-            let (known, slot) = members.entry(key.to_owned()).or_default();
-            if *known != version {
-                (*known, *slot) = (version, MemberSlot::default());
+            let slot = members.entry(key.to_owned()).or_default();
+            if slot.checked_at <= Some(requested_at) {
+                slot.checked_at = Some(Instant::now());
+                let version = file_version(key.strip_prefix(AGENT_PREFIX).unwrap_or(key).as_ref());
+                if slot.version != version {
+                    (slot.version, slot.member) = (version, Arc::default());
+                }
             }
-            Arc::clone(slot)
+            Arc::clone(&slot.member)
         };
         let open = || async {
             let (connect, key) = (Arc::clone(&self.settings.connect), key.to_owned());
@@ -78,7 +91,7 @@ impl Gateway {
         self.members
             .lock()
             .values()
-            .filter_map(|(_, slot)| slot.get().cloned())
+            .filter_map(|slot| slot.member.get().cloned())
             .collect()
     }
 }

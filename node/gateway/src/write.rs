@@ -118,7 +118,8 @@ impl WriteRequest {
         let permit = permit.map_err(|_| reply::unavailable("the gateway has too many writes in progress"))?;
         let task = tokio::spawn(async move {
             let _permit = permit;
-            self.execute(decode).await
+            // Boxed here, because Tokio copies a task's future several times.
+            Box::pin(self.execute(decode)).await
         });
         task.await.map_err(|_| reply::unknown("the write was interrupted"))?
     }
@@ -129,7 +130,7 @@ impl WriteRequest {
         if memo.len() > MAX_MEMO_BYTES {
             return Err(Problem::invalid(format!("`memo` has more than {MAX_MEMO_BYTES} bytes")));
         }
-        let member = self.gateway.member(caller.key()).await?;
+        let member = self.gateway.member(caller).await?;
         if self.must_certify && !member.ledgers.first().genesis.membership().parameters.certificates {
             return Err(Problem::invalid("wait=certified needs a network with certificates"));
         }

@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand, value_parser};
-use quipu_gateway::{ConfigFile, Server, Settings, StartError};
+use quipu_gateway::{ConfigFile, LogWriter, Server, Settings, StartError};
 use quipu_genesis::Genesis;
 use quipu_node::config::http::Tls;
 use serde::Serialize;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::args::{GlobalArgs, path_parser};
 use crate::commands::devnet::shards::{http_urls, shard_dirs};
@@ -20,7 +21,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_duration, to_json};
 use crate::session::ledgers::DEVELOPMENT_NAME;
-use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, block_on, genesis_of};
+use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, genesis_of};
 
 #[derive(Args, Debug)]
 #[command(subcommand_negates_reqs = true)]
@@ -115,7 +116,8 @@ impl Gateway {
             max_connections: self.max_connections,
         };
         start_logging(output);
-        block_on(async {
+        let runtime = runtime().map_err(|error| CliError::general("system", error))?;
+        let result = runtime.block_on(async {
             let server = Server::start(settings, config).await?;
             let started = Started {
                 url: server.url(),
@@ -127,7 +129,10 @@ impl Gateway {
             }
             server.run().await;
             Ok(())
-        })
+        });
+        // An ssh-agent or a DNS lookup may hang.
+        runtime.shutdown_timeout(Duration::from_millis(100));
+        result
     }
 
     /// The key of the generated token. `None` unless `--network` is a directory that `network up` has created.
@@ -148,11 +153,21 @@ fn node_urls(global: &GlobalArgs, genesis: &Genesis) -> Vec<String> {
     http_urls(&dirs).remove(&genesis.network_id()).unwrap_or_default()
 }
 
-/// The log has no filter and no queue, so that the record of a signature is written before the signature is sent.
+/// The usual runtime, unless that has one worker. The single-threaded scheduler is then faster: it runs tasks in the order
+/// in which they were woken, so the transactions of a batch are all queued before the connection sends them.
+fn runtime() -> std::io::Result<Runtime> {
+    let usual = quipu_client::transport::runtime()?;
+    match usual.metrics().num_workers() {
+        1 => Builder::new_current_thread().enable_all().build(),
+        _ => Ok(usual),
+    }
+}
+
+/// The log has no filter, so that no setting can drop the record of a signature.
 fn start_logging(output: Output) {
     let builder = tracing_subscriber::fmt()
         .log_internal_errors(false)
-        .with_writer(std::io::stderr)
+        .with_writer(|| LogWriter)
         .with_ansi(false);
     if output.is_json() {
         builder.json().init();

@@ -18,6 +18,11 @@ pub(super) struct Locks(Arc<Mutex<HashMap<Key, watch::Sender<()>>>>);
 pub(super) struct Lock(Locks, Key);
 
 impl Locks {
+    /// The number of locked keys, which is that of the writes in progress.
+    pub(super) fn count(&self) -> usize {
+        self.0.lock().len()
+    }
+
     pub(super) fn try_lock(&self, key: Key) -> Result<Lock, watch::Receiver<()>> {
         match self.0.lock().entry(key) {
             Entry::Occupied(held) => Err(held.get().subscribe()),

@@ -1,7 +1,6 @@
 //! The durable map from keys to records, in RocksDB.
 //!
-//! One thread writes. It takes everything that has been queued as one batch, so concurrent requests share an fsync.
-//! Reads ignore expired records, and compaction removes them.
+//! Writes go through a [`GroupCommit`]. Reads ignore expired records, and compaction removes them.
 
 use std::fs::{DirBuilder, File, TryLockError};
 use std::io;
@@ -9,7 +8,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -17,21 +16,22 @@ use quipu_crypto::id::NetworkId;
 use quipu_ledger::codec;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, CompactionDecision, DB, DBCompressionType, DBRecoveryMode, LogLevel,
-    Options, ReadOptions, ReadTier, WriteBatch, WriteOptions,
+    Options, ReadOptions, ReadTier,
 };
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+use super::group_commit::{GroupCommit, Put};
 use super::key::Key;
-use super::locks::Lock;
+use super::locks::{Lock, Locks};
 use super::record::Record;
 
 /// Its value is [`FORMAT`] and the network's id. Every other key has 32 bytes.
 const IDENTITY_KEY: &[u8] = b"identity";
 const FORMAT: &str = "format 1, network ";
+const USUAL_RECORD_BYTES: usize = 512;
 const CACHE_BYTES: usize = 64 << 20;
 const WRITE_BUFFER_BYTES: usize = 16 << 20;
-const MAX_BATCH_RECORDS: usize = 256;
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why the store cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -58,6 +58,7 @@ enum OpenError {
 #[derive(Debug)]
 pub(super) struct Store {
     pub(super) database: Arc<DB>,
+    pub(super) locks: Locks,
     retention: Duration,
     /// Whether the latest write has failed.
     is_failing: Arc<AtomicBool>,
@@ -66,14 +67,6 @@ pub(super) struct Store {
     /// Fields are dropped in order, so the queue closes first, and the lock is released last.
     _writer: JoinOnDrop,
     _lock: File,
-}
-
-struct Put {
-    key: Key,
-    value: Vec<u8>,
-    /// Present if the caller waits for an fsync.
-    synced: Option<oneshot::Sender<Result<(), rocksdb::Error>>>,
-    _lock: Option<Lock>,
 }
 
 #[derive(Debug)]
@@ -86,6 +79,7 @@ impl Drop for JoinOnDrop {
 }
 
 impl Store {
+    /// It must be called in the Tokio runtime of the requests.
     pub(super) fn open(dir: &Path, network: NetworkId, retention: Duration) -> Result<Self, StoreError> {
         Self::try_open(dir, network, retention).map_err(|cause| StoreError {
             dir: dir.to_owned(),
@@ -114,14 +108,20 @@ impl Store {
                 database.put(IDENTITY_KEY, format!("{FORMAT}{network}"))?;
             }
         }
-        let ((queue, puts), shared) = (mpsc::channel(), Arc::clone(&database));
-        let is_failing = Arc::default();
-        let flag = Arc::clone(&is_failing);
+        let (queue, puts) = mpsc::channel();
+        let (locks, is_failing) = (Locks::default(), Arc::default());
+        let group_commit = GroupCommit {
+            database: Arc::clone(&database),
+            locks: locks.clone(),
+            is_failing: Arc::clone(&is_failing),
+            runtime: Handle::current(),
+        };
         let writer = std::thread::Builder::new()
             .name("idempotency".to_owned())
-            .spawn(move || write_batches(&shared, &puts, &flag))?;
+            .spawn(move || group_commit.run(&puts))?;
         Ok(Self {
             database,
+            locks,
             retention,
             is_failing,
             queue,
@@ -160,7 +160,7 @@ impl Store {
         let (synced, result) = oneshot::channel();
         let _stopped = self.queue.send(Put {
             key,
-            value: codec::encode(record),
+            value: codec::encode_sized(record, USUAL_RECORD_BYTES),
             synced: Some(synced),
             _lock: None,
         });
@@ -171,33 +171,10 @@ impl Store {
     pub(super) fn put_later(&self, key: Key, record: &Record, lock: Lock) {
         let _stopped = self.queue.send(Put {
             key,
-            value: codec::encode(record),
+            value: codec::encode_sized(record, USUAL_RECORD_BYTES),
             synced: None,
             _lock: Some(lock),
         });
-    }
-}
-
-fn write_batches(database: &DB, queue: &mpsc::Receiver<Put>, is_failing: &AtomicBool) {
-    loop {
-        let first = match queue.recv_timeout(PROBE_INTERVAL) {
-            Ok(first) => Some(first),
-            // RocksDB resumes by itself when there is space again. An empty batch shows whether it has.
-            Err(RecvTimeoutError::Timeout) if is_failing.load(Ordering::Relaxed) => None,
-            Err(RecvTimeoutError::Timeout) => continue,
-            Err(RecvTimeoutError::Disconnected) => return,
-        };
-        let puts = Vec::from_iter(first.into_iter().chain(queue.try_iter()).take(MAX_BATCH_RECORDS));
-        let (mut batch, mut options) = (WriteBatch::default(), WriteOptions::default());
-        for put in &puts {
-            batch.put(put.key.0, &put.value);
-        }
-        options.set_sync(puts.iter().any(|put| put.synced.is_some()));
-        let result = database.write_opt(batch, &options);
-        is_failing.store(result.is_err(), Ordering::Relaxed);
-        for synced in puts.into_iter().filter_map(|put| put.synced) {
-            let _cancelled = synced.send(result.clone());
-        }
     }
 }
 
