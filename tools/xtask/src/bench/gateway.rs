@@ -125,7 +125,9 @@ fn fsync_ms(folder: &Path) -> anyhow::Result<f64> {
 impl Gateway {
     fn start(network: &Network, dir: &Path) -> anyhow::Result<Self> {
         let address = reserve_address().to_string();
-        let command = network.command(&["gateway", "--listen", &address, "--dir", &dir.to_string_lossy()]);
+        // The log has its default format, text.
+        let mut command = network.command(&["gateway", "--output", "text", "--listen", &address]);
+        command.arg("--dir").arg(dir);
         let process = Process::spawn(command, &dir.with_extension("log"));
         process.wait_until("the gateway is ready", || {
             http::connect(&address).is_ok_and(|mut stream| http::get(&mut stream, "/readyz").is_ok())
