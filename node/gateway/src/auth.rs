@@ -80,7 +80,6 @@ struct Identity {
 /// The authenticated sender of a request.
 #[derive(Clone)]
 pub(crate) struct Caller {
-    pub(crate) authenticated_at: Instant,
     identity: Arc<Identity>,
     token: Arc<str>,
     authenticator: Authenticator,
@@ -125,10 +124,8 @@ impl Authenticator {
     pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Result<Caller, Problem> {
         let token = bearer_token(headers)?;
         let identity = self.identify(token).await?;
-        let authenticated_at = Instant::now();
-        self.0.rate_limiter.lock().check(&identity, authenticated_at)?;
+        self.0.rate_limiter.lock().check(&identity, Instant::now())?;
         Ok(Caller {
-            authenticated_at,
             identity,
             token: token.into(),
             authenticator: self.clone(),

@@ -189,7 +189,7 @@ async fn serve(
         Kind::Transaction | Kind::Network | Kind::Ledger => None,
         _ => Some(params.dotted_namespace(2)?),
     };
-    let member = gateway.member(&caller).await?;
+    let member = gateway.member(&caller, std::time::Instant::now()).await?;
     let mut reader = Reader {
         nodes: gateway.upstreams.own.clone(),
         target: Target::new(&uri, &headers, params.raw),

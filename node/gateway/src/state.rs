@@ -56,21 +56,21 @@ impl Deref for Gateway {
 
 impl Gateway {
     /// The member that signs for `caller`. The cause of a failure names local files, so only the log has it.
-    pub(crate) async fn member(&self, caller: &Caller) -> Result<Arc<Member>, Problem> {
+    pub(crate) async fn member(&self, caller: &Caller, received_at: Instant) -> Result<Arc<Member>, Problem> {
         let key = caller.key();
-        self.open_key(key, caller.authenticated_at).await.map_err(|error| {
+        self.open_key(key, received_at).await.map_err(|error| {
             tracing::error!(key, error, "cannot open a member key");
             Problem::new(SIGNER_UNAVAILABLE, "the gateway cannot open the caller's key").with_retry_after(1000)
         })
     }
 
     /// Opens a key at its first use, and again if its file has changed: the file may now hold another member's key.
-    /// Any check of the file after `requested_at` suffices, so a burst of requests shares one.
-    pub(crate) async fn open_key(&self, key: &str, requested_at: Instant) -> Result<Arc<Member>, String> {
+    /// Any check of the file after `received_at` suffices, so a burst of requests shares one.
+    pub(crate) async fn open_key(&self, key: &str, received_at: Instant) -> Result<Arc<Member>, String> {
         let slot = {
             let mut members = self.members.lock();
             let slot = members.entry(key.to_owned()).or_default();
-            if slot.checked_at <= Some(requested_at) {
+            if slot.checked_at <= Some(received_at) {
                 slot.checked_at = Some(Instant::now());
                 let version = file_version(key.strip_prefix(AGENT_PREFIX).unwrap_or(key).as_ref());
                 if slot.version != version {

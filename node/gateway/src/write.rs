@@ -7,7 +7,7 @@ pub(crate) mod routes;
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::body::{Body, HttpBody as _};
 use axum::extract::{FromRequest, FromRequestParts as _, Request};
@@ -56,6 +56,8 @@ pub(crate) struct WriteRequest {
     params: Params,
     format: BodyFormat,
     body: Vec<u8>,
+    /// When the body was complete.
+    received_at: Instant,
     parts: Parts,
     must_certify: bool,
     _memory: MemoryReservation,
@@ -86,6 +88,7 @@ impl FromRequest<Gateway> for WriteRequest {
             params,
             format,
             body,
+            received_at: Instant::now(),
             must_certify: wait.unwrap_or(false),
             _memory: memory,
         })
@@ -130,7 +133,7 @@ impl WriteRequest {
         if memo.len() > MAX_MEMO_BYTES {
             return Err(Problem::invalid(format!("`memo` has more than {MAX_MEMO_BYTES} bytes")));
         }
-        let member = self.gateway.member(caller).await?;
+        let member = self.gateway.member(caller, self.received_at).await?;
         if self.must_certify && !member.ledgers.first().genesis.membership().parameters.certificates {
             return Err(Problem::invalid("wait=certified needs a network with certificates"));
         }

@@ -155,6 +155,7 @@ fn node_urls(global: &GlobalArgs, genesis: &Genesis) -> Vec<String> {
 
 /// The usual runtime, unless that has one worker. The single-threaded scheduler is then faster: it runs tasks in the order
 /// in which they were woken, so the transactions of a batch are all queued before the connection sends them.
+/// It does not allow `block_in_place`, so the planner must not use `Signer::in_turn`.
 fn runtime() -> std::io::Result<Runtime> {
     let usual = quipu_client::transport::runtime()?;
     match usual.metrics().num_workers() {

@@ -246,7 +246,8 @@ impl Writer {
     pub(crate) async fn apply_declared(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
         let (mut attempts, mut requires) = (1, self.declare_reads(operations).await?);
         loop {
-            let result = self.apply_once(&[operations, &requires].concat()).await;
+            let extended = (!requires.is_empty()).then(|| [operations, &requires].concat());
+            let result = self.apply_once(extended.as_deref().unwrap_or(operations)).await;
             let Err(WriteError::Failed { id, reason, detail }) = result else {
                 return result;
             };

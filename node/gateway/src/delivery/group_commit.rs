@@ -1,6 +1,6 @@
 //! The thread that writes the store. It writes records in batches, so concurrent requests share an fsync.
 //!
-//! The transactions of a batch are also sent together, and usually share a block. A block costs the nodes far more than
+//! The transactions of a batch are also resumed together, so they tend to share a block. A block costs the nodes far more than
 //! a transaction does, so under load the thread waits for the end of a burst, even if the disk is fast.
 
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl GroupCommit {
     }
 
     fn write(&self, puts: Vec<Put>) {
-        // A repeat sends a stored transaction without logging it again.
+        // Log first, because a repeat sends a stored transaction without logging it again.
         log::flush();
         let (mut batch, mut options) = (WriteBatch::default(), WriteOptions::default());
         for put in &puts {

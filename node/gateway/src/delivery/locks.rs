@@ -18,7 +18,7 @@ pub(super) struct Locks(Arc<Mutex<HashMap<Key, watch::Sender<()>>>>);
 pub(super) struct Lock(Locks, Key);
 
 impl Locks {
-    /// The number of locked keys, which is that of the writes in progress.
+    /// The number of locked keys: of writes that are in progress, or whose reply is not stored yet.
     pub(super) fn count(&self) -> usize {
         self.0.lock().len()
     }

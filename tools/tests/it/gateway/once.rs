@@ -175,6 +175,29 @@ fn prepared(lifetime: &str, args: &[&str]) -> (Network, Process, Gateway, Caller
 }
 
 #[test]
+fn every_write_is_logged_before_it_has_an_outcome() {
+    let (_network, node, gateway, caller) = prepared("1h", &["--timeout", "10min"]);
+    node.pause();
+    let (route, body) = puts(&["a"]);
+    let body = body.to_string();
+    let send = |header: String| {
+        let mut stream = TcpStream::connect(gateway.address).unwrap();
+        let head = format!("POST {route} HTTP/1.0\r\nAuthorization: {}\r\n{header}", caller.1);
+        let length = body.len();
+        write!(
+            stream,
+            "{head}Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
+        )
+        .unwrap();
+        stream
+    };
+    let _burst = Vec::from_iter((0..64).map(|key| send(format!("Idempotency-Key: {key}\r\n"))));
+    wait_until("the burst is logged", || signatures(&gateway) == 65);
+    let _without_key = send(String::new());
+    wait_until("the write without a key is logged", || signatures(&gateway) == 66);
+}
+
+#[test]
 fn a_write_outlives_its_caller() {
     let (network, node, gateway, caller) = prepared("1h", &[]);
     node.pause();
