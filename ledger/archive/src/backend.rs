@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use directory::TEMPORARY_PREFIX;
 pub use s3::{S3Addressing, S3Credentials, S3Encryption, S3Settings};
 
 use crate::error::ArchiveError;
@@ -143,16 +144,14 @@ impl fmt::Display for Location {
 /// The backend for the files in a directory, without a time limit.
 #[must_use]
 pub fn directory_backend(path: &Path) -> Arc<dyn Backend> {
-    let (path, timeout) = (path.to_owned(), None);
-    Arc::new(directory::Directory { path, timeout })
+    Arc::new(directory::Directory::new(path, None))
 }
 
 /// The backend for a directory on a mount that may hang. A call fails with [`io::ErrorKind::TimedOut`] if the file system
 /// takes longer than `timeout` for one read, for writing 8 MiB, or for listing 256 files.
 #[must_use]
 pub fn directory_backend_with_timeout(path: &Path, timeout: Duration) -> Arc<dyn Backend> {
-    let (path, timeout) = (path.to_owned(), Some(timeout));
-    Arc::new(directory::Directory { path, timeout })
+    Arc::new(directory::Directory::new(path, Some(timeout)))
 }
 
 /// Adds a file to a listing, unless that has reached its limit.

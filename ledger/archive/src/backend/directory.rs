@@ -9,7 +9,8 @@ use std::io::{self, ErrorKind, Read, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 use std::{fmt, path};
 
 use quipu_ledger::atomic_file::sync_dir_if_possible;
@@ -19,8 +20,8 @@ use super::{Backend, StoredObject, add_listed};
 use crate::name::EXTENSION;
 use crate::segment::to_u64;
 
-/// The start of the name of a file that is still being written.
-const TEMPORARY_PREFIX: &str = ".upload-";
+/// In a directory, a file that is still being written has this prefix, its final name, and a random suffix.
+pub const TEMPORARY_PREFIX: &str = ".upload-";
 /// A temporary file that has not been written to for this long was left by a writer that was killed.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// How many bytes one step writes and syncs.
@@ -29,12 +30,32 @@ const STEP_BYTES: u64 = 8 * 1024 * 1024;
 const STEP_ENTRIES: usize = 256;
 
 pub(super) struct Directory {
-    pub(super) path: PathBuf,
+    path: PathBuf,
     /// The time limit of one step. Long operations have many steps, so that a slow mount does not count as hung.
-    pub(super) timeout: Option<Duration>,
+    timeout: Option<Duration>,
+    /// When a write last looked for abandoned files.
+    swept_at: Mutex<Option<Instant>>,
 }
 
 impl Directory {
+    pub(super) fn new(path: &Path, timeout: Option<Duration>) -> Self {
+        Self {
+            path: path.to_owned(),
+            timeout,
+            swept_at: Mutex::default(),
+        }
+    }
+
+    /// Whether this write should look for abandoned files. If every write did, many would take quadratic time.
+    fn claim_sweep(&self) -> bool {
+        let mut swept_at = self.swept_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = swept_at.is_none_or(|time| time.elapsed() > ABANDONED_AFTER);
+        if is_due {
+            *swept_at = Some(Instant::now());
+        }
+        is_due
+    }
+
     fn step<T: Send + 'static>(&self, call: impl FnOnce(&Path) -> io::Result<T> + Send + 'static) -> io::Result<T> {
         match self.timeout {
             Some(limit) => time_limit::run(&self.path, limit, call),
@@ -77,7 +98,8 @@ impl Backend for Directory {
     }
 
     fn write(&self, name: &str, contents: &mut dyn Read) -> io::Result<()> {
-        let (mut file, mut has_more) = (self.step(create_temporary)?, true);
+        let (prefix, sweep) = (format!("{TEMPORARY_PREFIX}{name}."), self.claim_sweep());
+        let (mut file, mut has_more) = (self.step(move |dir| create_temporary(dir, &prefix, sweep))?, true);
         while has_more {
             let mut part = Vec::new();
             has_more = to_u64((&mut *contents).take(STEP_BYTES).read_to_end(&mut part)?) == STEP_BYTES;
@@ -95,7 +117,7 @@ impl Backend for Directory {
 
     fn delete(&self, name: &str) -> io::Result<()> {
         let name = name.to_owned();
-        self.step(move |dir| fs::remove_file(dir.join(name)))
+        self.step(move |dir| fs::remove_file(dir.join(name)).and_then(|()| sync_dir_if_possible(dir)))
     }
 }
 
@@ -109,7 +131,8 @@ impl fmt::Display for Directory {
 fn open(dir: &Path, name: &str) -> io::Result<File> {
     let path = dir.join(name);
     if !fs::metadata(&path)?.is_file() {
-        return Err(io::Error::other(format!("{name} is not a regular file")));
+        let text = format!("{name} is not a regular file");
+        return Err(io::Error::new(ErrorKind::NotSeekable, text));
     }
     File::open(path)
 }
@@ -127,14 +150,16 @@ fn list_entry(entry: &fs::DirEntry, prefix: &str, objects: &mut Vec<StoredObject
     }
 }
 
-fn create_temporary(dir: &Path) -> io::Result<NamedTempFile> {
+fn create_temporary(dir: &Path, prefix: &str, sweep: bool) -> io::Result<NamedTempFile> {
     create_durably(&path::absolute(dir)?)?;
-    for entry in fs::read_dir(dir)?.flatten() {
-        let _best_effort = remove_if_abandoned(&entry);
+    if sweep {
+        for entry in fs::read_dir(dir)?.flatten() {
+            let _best_effort = remove_if_abandoned(&entry);
+        }
     }
     // As for any other file, the umask decides who may read it.
     tempfile::Builder::new()
-        .prefix(TEMPORARY_PREFIX)
+        .prefix(prefix)
         .permissions(fs::Permissions::from_mode(0o666))
         .tempfile_in(dir)
 }
