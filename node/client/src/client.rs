@@ -71,6 +71,8 @@ use self::remote_node::RemoteNode;
 use self::retry::RetryState;
 use self::router::{RequestRouter, RoutingError, instant_after, return_to_leader_later};
 pub use self::seed_node::SeedNode;
+#[cfg(feature = "private")]
+pub(crate) use self::verified::invalid as invalid_proof;
 pub use self::verified::{FailureCheck, ProofError};
 pub use self::writer::{Applied, WriteError, Writer};
 pub(crate) use self::writer::{run_signer, wall_time};

@@ -21,6 +21,7 @@
 //! | Claim an owned key, hand it over, read its owner | [`ledger::policy::Owner`], [`Client::owner`] |
 //! | Learn why a policy refused a transaction | [`Client::detail`] |
 //! | Read, try or explain application [`rules`] | [`Client::rules`], [`Client::try_rules`], [`Client::explain_rules`] |
+//! | Store a value for chosen readers, or erase it | The module `private`, with the feature of that name |
 //! | Record a file by its hash | [`file_hash()`] |
 //! | Collect signatures for a membership change | [`change_request`] |
 //!
@@ -86,6 +87,8 @@ pub mod change_request;
 mod client;
 mod file_hash;
 pub mod linked;
+#[cfg(feature = "private")]
+pub mod private;
 #[cfg(feature = "process-usage")]
 mod process_usage;
 pub mod protocol;

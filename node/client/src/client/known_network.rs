@@ -75,7 +75,7 @@ pub(super) enum KeyProofError {
 
 /// What is wrong with a proof.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum InvalidProofReason {
+pub(crate) enum InvalidProofReason {
     #[error(transparent)]
     Decode(DecodeError),
     #[error("it does not start from the membership that this client knows")]
@@ -175,6 +175,17 @@ impl KnownNetwork {
         &self.membership
     }
 
+    #[cfg(feature = "private")]
+    pub(crate) const fn genesis(&self) -> &Block {
+        &self.genesis
+    }
+
+    #[cfg(feature = "private")]
+    pub(crate) fn has_state_proofs(&self) -> bool {
+        let first = self.genesis.membership();
+        first.is_some_and(|membership| membership.parameters.state_proofs)
+    }
+
     pub(super) fn contacts(&self) -> &[SeedNode] {
         &self.contacts
     }
@@ -213,12 +224,12 @@ impl KnownNetwork {
     }
 
     /// The height from which a proof must start. `None` for the genesis.
-    pub(super) fn trusted_height(&self) -> Option<Height> {
+    pub(crate) fn trusted_height(&self) -> Option<Height> {
         self.trusted_checkpoint().map(|(height, _)| height)
     }
 
     /// The genesis and the policy with which to verify `proof`.
-    pub(super) fn trust_for(&self, proof: &Certification) -> Result<(&Block, VerifyPolicy), InvalidProofReason> {
+    pub(crate) fn trust_for(&self, proof: &Certification) -> Result<(&Block, VerifyPolicy), InvalidProofReason> {
         let (trust, not_before) = (self.trusted_checkpoint(), None);
         // A proof from the genesis would rely on keys that have since been replaced, perhaps because they leaked.
         if trust.is_some() && proof.since.is_none() {

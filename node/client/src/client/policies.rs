@@ -82,11 +82,13 @@ impl Client {
     /// # Errors
     /// [`ReadError`].
     pub async fn membership(&self, timeout: Duration) -> Result<Membership, ReadError> {
+        let block = self.membership_block(timeout).await?;
+        block.membership().cloned().ok_or(ReadError::Mismatch)
+    }
+
+    pub(crate) async fn membership_block(&self, timeout: Duration) -> Result<Block, ReadError> {
         match self.call(RequestBody::Membership, timeout).await? {
-            ResponseBody::Block { block: Some(bytes), .. } => {
-                let block = Block::decode(&bytes).map_err(|_| ReadError::Mismatch)?;
-                block.membership().cloned().ok_or(ReadError::Mismatch)
-            }
+            ResponseBody::Block { block: Some(bytes), .. } => Block::decode(&bytes).map_err(|_| ReadError::Mismatch),
             ResponseBody::Unavailable(cause) => Err(cause.into()),
             _ => Err(ReadError::Mismatch),
         }
@@ -182,7 +184,7 @@ impl Client {
     }
 
     /// Reads an executed block.
-    pub(super) async fn read_block(&self, wanted: Height, timeout: Duration) -> Result<Block, ReadError> {
+    pub(crate) async fn read_block(&self, wanted: Height, timeout: Duration) -> Result<Block, ReadError> {
         match self.call(RequestBody::Block { height: Some(wanted) }, timeout).await? {
             ResponseBody::Block { block: Some(bytes), .. } => Block::decode(&bytes).map_err(|_| ReadError::Mismatch),
             ResponseBody::Block { height: executed, .. } => Err(ReadError::NotExecuted { wanted, executed }),

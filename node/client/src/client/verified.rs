@@ -54,7 +54,7 @@ pub enum FailureCheck {
 /// A verified answer, or `None` if the response has no proof that suffices.
 type Verdict<T> = Result<Option<T>, ProofError>;
 
-fn invalid(error: impl std::fmt::Display) -> ProofError {
+pub(crate) fn invalid(error: impl std::fmt::Display) -> ProofError {
     ProofError::Invalid(error.to_string())
 }
 
@@ -155,7 +155,7 @@ impl Client {
     }
 
     /// What the client verifies proofs with.
-    pub(super) async fn verifier(&self) -> Result<KnownNetwork, ProofError> {
+    pub(crate) async fn verifier(&self) -> Result<KnownNetwork, ProofError> {
         let network = self.0.network.as_ref().ok_or(ProofError::Unsupported)?.lock().await;
         network
             .has_certificates()
@@ -175,7 +175,7 @@ impl Client {
 
     /// Repeats `request` until `verify` accepts a response. It begins with the usual node, and then asks all nodes at
     /// once, so that none can hold it up. A node that has sent an invalid proof is not polled further.
-    async fn first_verified<T>(
+    pub(crate) async fn first_verified<T>(
         &self,
         request: RequestBody,
         timeout: Duration,

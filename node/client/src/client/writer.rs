@@ -26,10 +26,10 @@ const ISSUER_GUARD: u32 = 3;
 /// A client together with the member's key that signs its transactions.
 #[derive(Clone, Debug)]
 pub struct Writer {
-    client: Client,
-    key: Arc<dyn KeySigner>,
-    network: NetworkId,
-    timeout: Duration,
+    pub(crate) client: Client,
+    pub(crate) key: Arc<dyn KeySigner>,
+    pub(crate) network: NetworkId,
+    pub(crate) timeout: Duration,
     pub(crate) memo: Vec<u8>,
     pub(crate) journal: Option<Arc<dyn Journal>>,
 }

@@ -1,0 +1,253 @@
+//! A member's view of a private namespace, and the reads of its records, with state proofs if the network has them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use parking_lot::Mutex;
+use quipu_crypto::id::Height;
+use quipu_ledger::governance::system_namespace;
+use quipu_ledger::membership::{Member, Membership};
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::proof::{StateProof, StateQuery, VerifiedState};
+use quipu_ledger::rule_list::RuleList;
+use quipu_ledger::shard::ShardRecord;
+use quipu_ledger::state::StateKey;
+
+use super::error::{PrivateError, Result};
+use super::identity::{Identity, Recipient};
+use super::opening::QualifiedKey;
+use super::records::{ACCESS_PREFIX, Access, READER_PREFIX, rules};
+use crate::client::invalid_proof;
+use crate::protocol::{Consistency, Entry, MAX_PAGE_ENTRIES, RequestBody, ResponseBody};
+use crate::{ProofError, ReadError, ReadOptions, Writer};
+
+/// How long a read waits for a proof of the latest state before it also asks for one of a fixed height.
+const FIXED_HEIGHT_DELAY: Duration = Duration::from_millis(50);
+
+/// Reads the membership, and checks it against a certificate if the network has them. A node that could misstate the
+/// caller's organisation could have a value encrypted for the readers of another organisation's key.
+async fn verified_membership(Writer { client, timeout, .. }: &Writer) -> Result<Membership> {
+    // A membership change has two blocks, and each can come between the two requests.
+    for _ in 0..3 {
+        let block = client.membership_block(*timeout).await?;
+        match client.certification(block.id().height, *timeout).await {
+            Ok(certified) if certified.in_force != block.id() => {}
+            Ok(_) | Err(ProofError::Unsupported) => return Ok(block.membership().ok_or(ReadError::Mismatch)?.clone()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(invalid_proof("it contradicts the membership that a node has reported").into())
+}
+
+/// A private namespace, as one member uses it. It keeps the membership of the time when it was opened.
+#[derive(Clone, Debug)]
+pub struct PrivateNamespace {
+    pub(super) writer: Writer,
+    pub(super) namespace: Namespace,
+    pub(super) member: Member,
+    pub(super) membership: Arc<Membership>,
+}
+
+impl PrivateNamespace {
+    /// Acts as the writer's member, with its client and timeout.
+    ///
+    /// # Errors
+    /// [`PrivateError::NotAMember`], or if the membership cannot be read.
+    pub async fn open(writer: Writer, namespace: Namespace) -> Result<Self> {
+        let membership = Arc::new(Box::pin(verified_membership(&writer)).await?);
+        let member = membership.member(&writer.key.public()).cloned();
+        let member = member.ok_or(PrivateError::NotAMember)?;
+        Ok(Self {
+            writer,
+            namespace,
+            member,
+            membership,
+        })
+    }
+
+    /// The member's organisation.
+    #[must_use]
+    pub fn organisation(&self) -> &str {
+        &self.member.organisation
+    }
+
+    /// Checks that the namespace exists, has exactly the [`rules`] and no policy, and is not sharded. Every call that
+    /// writes or deletes does this first.
+    ///
+    /// # Errors
+    /// [`PrivateError::NotPrivate`], or if a read fails.
+    pub async fn check(&self) -> Result<()> {
+        let (Writer { client, timeout, .. }, namespace) = (&self.writer, &self.namespace);
+        let (system, shard) = (system_namespace(), ShardRecord::key(namespace));
+        let cause = if self.membership.rights(namespace).is_none() {
+            "it does not exist"
+        } else if client.policy(namespace, *timeout).await?.is_some() {
+            "it has a policy"
+        } else if client.read_entry(&system, &shard, None, *timeout).await?.0.is_some() {
+            "it is sharded"
+        } else {
+            return self.check_rules(None).await;
+        };
+        Err(PrivateError::NotPrivate(namespace.clone(), cause))
+    }
+
+    pub(super) async fn check_rules(&self, at: Option<Height>) -> Result<()> {
+        let (namespace, expected) = (&self.namespace, rules(&self.namespace));
+        // The unproven read also checks the protocol level, and answers on a chain that is too new for a proof.
+        if self.writer.client.rules(namespace, at, self.writer.timeout).await? == expected
+            && let Some(record) = self.entry(&system_namespace(), &RuleList::key(namespace), at).await?
+            && RuleList::decode(&record.value).is_ok_and(|proven| proven == expected)
+        {
+            return Ok(());
+        }
+        let cause = "its rules are not the three for private values";
+        Err(PrivateError::NotPrivate(namespace.clone(), cause))
+    }
+
+    /// The recipient that an organisation of the network has published, if it is valid.
+    ///
+    /// # Errors
+    /// If the read fails.
+    pub async fn recipient(&self, organisation: &str) -> Result<Option<String>> {
+        match self.reader(organisation).await {
+            Err(PrivateError::NoRecipient(_)) => Ok(None),
+            reader => Ok(Some(reader?.1.text())),
+        }
+    }
+
+    /// Checks that `identity` opens the files that writers make for this organisation.
+    ///
+    /// # Errors
+    /// [`PrivateError::WrongIdentity`], [`PrivateError::NoRecipient`], or if the read fails.
+    pub async fn check_identity(&self, identity: &Identity) -> Result<()> {
+        self.check_reader(&self.reader(self.organisation()).await?, identity)
+    }
+
+    /// Refuses a recipient of this organisation whose files `identity` could not open.
+    pub(super) fn check_reader(&self, (name, recipient): &(String, Recipient), identity: &Identity) -> Result<()> {
+        if name == self.organisation() && !identity.has_key_of(recipient) {
+            return Err(PrivateError::WrongIdentity(name.clone()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_in_network(&self, organisation: &str) -> bool {
+        self.membership.organisations.iter().any(|it| it.name == organisation)
+    }
+
+    pub(super) async fn reader(&self, name: &str) -> Result<(String, Recipient)> {
+        if self.is_in_network(name)
+            && let Some(record) = self.record(READER_PREFIX, name).await?
+            && let Some(recipient) = Recipient::parse(&record)
+        {
+            return Ok((name.to_owned(), recipient));
+        }
+        Err(PrivateError::NoRecipient(name.to_owned()))
+    }
+
+    pub(super) fn qualify(&self, key: &str) -> Result<QualifiedKey> {
+        QualifiedKey::new(self.writer.network, &self.namespace, key)
+    }
+
+    pub(super) async fn access(&self, key: &str) -> Result<Option<Access>> {
+        let record = self.record(ACCESS_PREFIX, key).await?;
+        record.map(|record| Access::decode(key, &record)).transpose()
+    }
+
+    pub(super) async fn record(&self, prefix: &str, name: &str) -> Result<Option<Vec<u8>>> {
+        let key = [prefix, name].concat();
+        let entry = self.entry(&self.namespace, key.as_bytes(), None).await?;
+        Ok(entry.map(|entry| entry.value))
+    }
+
+    pub(super) async fn entry(&self, namespace: &Namespace, key: &[u8], at: Option<Height>) -> Result<Option<Entry>> {
+        let Writer { client, timeout, .. } = &self.writer;
+        let (entry, executed) = client.read_entry(namespace, key, at, *timeout).await?;
+        if let Some(wanted) = at.filter(|wanted| *wanted > executed) {
+            return Err(ReadError::NotExecuted { wanted, executed }.into());
+        }
+        let query = StateQuery::Key(StateKey::new(namespace, key));
+        let proven = Box::pin(self.prove(&query, at, (entry.as_slice(), executed))).await?;
+        Ok(proven.map_or(entry, |mut state| state.entries.pop().map(Entry::from)))
+    }
+
+    /// The next page of all records and its cursor. Pages can be of different heights.
+    pub(super) async fn page(&self, after: Option<Vec<u8>>) -> Result<(Vec<Entry>, Option<Vec<u8>>)> {
+        let query = StateQuery::Prefix {
+            namespace: self.namespace.clone(),
+            prefix: Vec::new(),
+            after: after.clone().map(Into::into),
+        };
+        let options = ReadOptions {
+            after,
+            limit: MAX_PAGE_ENTRIES as usize,
+            ..ReadOptions::default()
+        };
+        let Writer { client, timeout, .. } = &self.writer;
+        let page = client.scan(&self.namespace, &[], &options, *timeout).await?;
+        Ok(
+            match Box::pin(self.prove(&query, None, (&page.items, page.height))).await? {
+                Some(state) => (state.entries.into_iter().map(Entry::from).collect(), state.next),
+                None => (page.items, page.next),
+            },
+        )
+    }
+
+    /// Proves the state after the block `at`, or else the current one, in which an unproven read at the height `executed`
+    /// has `seen` some entries. `None` if the genesis, and not a node, says that the network has no state proofs.
+    async fn prove(
+        &self,
+        query: &StateQuery,
+        at: Option<Height>,
+        (seen, executed): (&[Entry], Height),
+    ) -> Result<Option<VerifiedState>> {
+        let (Writer { client, timeout, .. }, refusal) = (&self.writer, &Mutex::new(None));
+        let Some(network) = &client
+            .verifier()
+            .await
+            .ok()
+            .filter(crate::KnownNetwork::has_state_proofs)
+        else {
+            return Ok(None);
+        };
+        let attempt = |at: Option<Height>, delay| async move {
+            let request = RequestBody::ProveState {
+                question: query.clone(),
+                at,
+                since: network.trusted_height(),
+                limit: MAX_PAGE_ENTRIES,
+                consistency: Consistency::Linearizable,
+            };
+            let verify = |response| {
+                if let ResponseBody::Unavailable(cause) = &response {
+                    *refusal.lock() = Some(cause.clone());
+                }
+                let ResponseBody::StateProof { proof } = response else {
+                    return Ok(None);
+                };
+                let proof = StateProof::decode(&proof).map_err(invalid_proof)?;
+                if proof.question != *query || at.is_some_and(|at| at != proof.height) {
+                    return Err(invalid_proof("it does not show the requested record"));
+                }
+                // Every node is asked in the end, and one of them must not undo an erasure with an old proof.
+                if seen.iter().any(|entry| entry.version.height > proof.height) {
+                    return Ok(None);
+                }
+                let (genesis, policy) = network.trust_for(&proof.certification).map_err(invalid_proof)?;
+                proof.verify(genesis, &policy).map(Some).map_err(invalid_proof)
+            };
+            tokio::time::sleep(delay).await;
+            client.first_verified(request, *timeout, verify).await
+        };
+        // On a busy chain the latest state is never certified yet. On an idle one, the last empty block may never be.
+        let mut attempts = vec![Box::pin(attempt(at, Duration::ZERO))];
+        if at.is_none() {
+            attempts.push(Box::pin(attempt(Some(executed), FIXED_HEIGHT_DELAY)));
+        }
+        match (select_ok(attempts).await, refusal.lock().take()) {
+            (Err(ProofError::TimedOut), Some(cause)) => Err(ReadError::from(cause).into()),
+            (proven, _) => Ok(Some(proven?.0)),
+        }
+    }
+}

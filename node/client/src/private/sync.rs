@@ -1,0 +1,200 @@
+//! Bringing a vault into line with the chain, with one scan of the namespace and one listing of each vault.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use futures_util::{StreamExt as _, stream};
+use quipu_archive::TEMPORARY_PREFIX;
+use serde::Serialize;
+
+use super::error::{PrivateError, Result};
+use super::opening::{HEX_DIGITS, QualifiedKey, is_hash};
+use super::records::{ACCESS_PREFIX, decode_hash};
+use super::vault::defer_denial;
+use super::{Access, Identity, PrivateNamespace, Vault};
+use crate::Writer;
+
+/// How many keys are handled at once. Each can hold a file and its opening in memory.
+const CONCURRENCY: usize = 4;
+
+/// The result of [`PrivateNamespace::sync`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct SyncReport {
+    /// The number of current values that this organisation may read.
+    pub checked: usize,
+    /// The number of files that were copied from the other vault.
+    pub copied: usize,
+    /// The number of files of erased keys that were deleted.
+    pub deleted: usize,
+    /// The keys whose current value has no file, in order. They may contain control characters.
+    pub missing: Vec<String>,
+    /// Likewise, the keys whose current file does not decrypt or does not match the chain.
+    pub damaged: Vec<String>,
+}
+
+/// The names in a vault, including temporary ones, grouped by key.
+#[derive(Default)]
+struct Files(HashMap<String, BTreeSet<String>>);
+
+impl Files {
+    async fn list(vault: Option<&Vault>) -> Result<Self> {
+        let mut files = Self::default();
+        let Some(vault) = vault else { return Ok(files) };
+        for name in vault.list(String::new()).await? {
+            if let Some(prefix) = name.strip_prefix(TEMPORARY_PREFIX).unwrap_or(&name).get(..HEX_DIGITS) {
+                files.0.entry(prefix.to_owned()).or_default().insert(name);
+            }
+        }
+        Ok(files)
+    }
+
+    fn take(&mut self, key: &QualifiedKey) -> BTreeSet<String> {
+        self.0.remove(&key.file_prefix()).unwrap_or_default()
+    }
+}
+
+/// What the tasks of one sync share.
+struct SyncRun<'a> {
+    namespace: &'a PrivateNamespace,
+    vault: &'a Vault,
+    identity: &'a Identity,
+    from: Option<&'a Vault>,
+}
+
+impl PrivateNamespace {
+    /// Deletes the files of erased keys, copies this organisation's valid files of other keys from the vault `from`, and
+    /// checks the current values. It deletes no other file, because a put may still be on its way. `progress` gets the
+    /// number of keys that are done, and their total. Keys and file names are held in memory.
+    ///
+    /// # Errors
+    /// If a read or a vault fails. Deletions come first, so a wrong identity or a failure of `from` does not stop them.
+    pub async fn sync(
+        &self,
+        vault: &Vault,
+        identity: &Identity,
+        from: Option<&Vault>,
+        mut progress: impl FnMut(usize, usize) + Send,
+    ) -> Result<SyncReport> {
+        self.check().await?;
+        let (erased, readable) = self.scan_keys().await?;
+        let (total, mut done) = (erased.len().saturating_add(readable.len()), 0..);
+        let mut advance = || progress(done.next().unwrap_or(total), total);
+        advance();
+        let (mut report, mut own) = (SyncReport::default(), Files::list(Some(vault)).await?);
+        let deletions = stream::iter(erased).map(|key| vault.delete(Vec::from_iter(own.take(&key))));
+        let (mut deletions, mut denied) = (deletions.buffer_unordered(CONCURRENCY), Ok(()));
+        while let Some(deleted) = deletions.next().await {
+            report.deleted = report.deleted.saturating_add(defer_denial(deleted, &mut denied)?);
+            advance();
+        }
+        drop(deletions);
+        match self.check_identity(identity).await {
+            Err(PrivateError::NoRecipient(_)) => {}
+            checked => checked?,
+        }
+        let mut offered = Files::list(from).await?;
+        let run = SyncRun {
+            namespace: self,
+            vault,
+            identity,
+            from,
+        };
+        let checks =
+            stream::iter(readable).map(|(key, hash)| run.sync_key(own.take(&key), offered.take(&key), key, hash));
+        let mut checks = checks.buffered(CONCURRENCY);
+        while let Some(part) = checks.next().await {
+            let part = defer_denial(part, &mut denied)?;
+            report.checked = report.checked.saturating_add(part.checked);
+            report.copied = report.copied.saturating_add(part.copied);
+            report.deleted = report.deleted.saturating_add(part.deleted);
+            report.missing.extend(part.missing);
+            report.damaged.extend(part.damaged);
+            advance();
+        }
+        denied.map(|()| report)
+    }
+
+    /// The erased keys, and the keys that this organisation may read with their current hashes. It skips malformed
+    /// records, which can only date from a time without the rules.
+    async fn scan_keys(&self) -> Result<(Vec<QualifiedKey>, Vec<(QualifiedKey, String)>)> {
+        let (mut erased, mut readable, mut hashes, mut after) = (Vec::new(), Vec::new(), BTreeMap::new(), None);
+        loop {
+            let (entries, next) = self.page(after).await?;
+            for entry in entries {
+                let key = str::from_utf8(&entry.key).unwrap_or_default();
+                if let Some(key) = key.strip_prefix(ACCESS_PREFIX) {
+                    match (self.qualify(key), Access::decode(key, &entry.value)) {
+                        (Ok(key), Ok(access)) if access.erased => erased.push(key),
+                        (Ok(key), Ok(access)) if access.readers.contains(&self.member.organisation) => {
+                            readable.push(key);
+                        }
+                        _ => {}
+                    }
+                } else if let Ok(hash) = decode_hash(key, &entry.value) {
+                    hashes.insert(key.to_owned(), hash.to_owned());
+                }
+            }
+            after = next;
+            if after.is_none() {
+                let with_hash = |key: QualifiedKey| hashes.remove(&key.key).map(|hash| (key, hash));
+                return Ok((erased, readable.into_iter().filter_map(with_hash).collect()));
+            }
+        }
+    }
+}
+
+impl SyncRun<'_> {
+    /// Checks one key's current version, and copies what `offered` can add to or repair in `own`.
+    async fn sync_key(
+        &self,
+        own: BTreeSet<String>,
+        offered: BTreeSet<String>,
+        key: QualifiedKey,
+        current: String,
+    ) -> Result<SyncReport> {
+        let (reader, mut report) = (self.namespace.organisation(), SyncReport::default());
+        let loaded = if own.contains(&key.file_name(&current, reader)) {
+            self.vault.load(&key, &current, reader, self.identity).await.map(drop)
+        } else {
+            Err(PrivateError::NotInVault(key.key.clone()))
+        };
+        let mut fault = match loaded {
+            Err(PrivateError::NotInVault(_)) => Some(&mut report.missing),
+            Err(PrivateError::Mismatch(_)) => Some(&mut report.damaged),
+            loaded => loaded.map(|()| None)?,
+        };
+        for name in offered {
+            let hash = name.split('.').nth(1).unwrap_or_default();
+            let is_current = hash == current;
+            let is_needed = if is_current {
+                fault.is_some()
+            } else {
+                !own.contains(&name)
+            };
+            let is_ours = is_hash(hash) && name == key.file_name(hash, reader);
+            let Some(from) = self.from.filter(|_| is_needed && is_ours) else {
+                continue;
+            };
+            let (_, file) = match from.load(&key, hash, reader, self.identity).await {
+                Err(PrivateError::NotInVault(_) | PrivateError::Mismatch(_)) => continue,
+                loaded => loaded?,
+            };
+            self.vault.write(name, file).await?;
+            (report.copied, fault) = (report.copied.saturating_add(1), fault.filter(|_| !is_current));
+        }
+        if (fault.is_some() || report.copied > 0) && self.seems_erased(&key.key).await? {
+            report.deleted = self.namespace.finish_erase(self.vault, &key.key).await?;
+        } else if let Some(keys) = fault {
+            keys.push(key.key);
+        }
+        Ok(SyncReport { checked: 1, ..report })
+    }
+
+    /// Whether a node says that the key was erased after the scan. A proof for every key would be too slow.
+    async fn seems_erased(&self, key: &str) -> Result<bool> {
+        let (Writer { client, timeout, .. }, namespace) = (&self.namespace.writer, &self.namespace.namespace);
+        let record = [ACCESS_PREFIX, key].concat();
+        let (entry, _) = client.read_entry(namespace, record.as_bytes(), None, *timeout).await?;
+        Ok(entry.is_some_and(|entry| Access::decode(key, &entry.value).is_ok_and(|access| access.erased)))
+    }
+}

@@ -1,0 +1,184 @@
+//! The storage of encrypted openings. All its I/O and encryption runs on Tokio's blocking threads.
+
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+
+use quipu_archive::{Backend, Location, S3Credentials, S3Settings, TEMPORARY_PREFIX};
+
+use super::MAX_VALUE_BYTES;
+use super::error::{PrivateError, Result};
+use super::identity::{Identity, Recipient, SECRET_PREFIX};
+use super::opening::{Opening, QualifiedKey, sha256};
+
+/// More than a file adds to its value: the first line, the `age` header, and 16 bytes for each 64 KiB.
+const OVERHEAD_BYTES: usize = 32 * 1024;
+
+/// A directory or an S3 prefix with one `age` file for each version and reader. Organisations, namespaces and networks
+/// can share one. It is displayed as its place.
+#[derive(Clone)]
+pub struct Vault {
+    backend: Arc<dyn Backend>,
+    value_limit: usize,
+}
+
+impl Vault {
+    /// Opens a directory, or `s3://BUCKET/PREFIX` with the usual `AWS_*` variables, without contacting it.
+    ///
+    /// # Errors
+    /// [`PrivateError::Invalid`] if the place or the settings are not usable.
+    pub fn open(place: &str) -> Result<Self> {
+        let backend = match Location::parse(place) {
+            Ok(location @ (Location::Directory(_) | Location::S3 { .. })) if !place.contains(SECRET_PREFIX) => location
+                .connect(|| S3Credentials::from_env().map(S3Settings::new))
+                .map_err(|error| error.to_string()),
+            _ => Err("a vault is a directory or s3://BUCKET/PREFIX".to_owned()),
+        };
+        backend.map(Self::new).map_err(PrivateError::Invalid)
+    }
+
+    /// A vault in any storage, such as that of [`Location::connect`] with other S3 settings.
+    #[must_use]
+    pub fn new(backend: Arc<dyn Backend>) -> Self {
+        let value_limit = MAX_VALUE_BYTES;
+        Self { backend, value_limit }
+    }
+
+    /// Bounds the memory of a read: a value of more than `bytes` gives [`PrivateError::TooLarge`].
+    #[must_use]
+    pub fn with_value_limit(mut self, bytes: usize) -> Self {
+        self.value_limit = bytes.min(MAX_VALUE_BYTES);
+        self
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&dyn Backend) -> io::Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let backend = Arc::clone(&self.backend);
+        let joined = tokio::task::spawn_blocking(move || call(&*backend)).await;
+        let result = joined.unwrap_or_else(|error| Err(error.into()));
+        result.map_err(|error| PrivateError::Vault(self.to_string(), error))
+    }
+
+    /// Writes a file for each reader, and returns the opening's hash.
+    pub(super) async fn store(
+        &self,
+        key: &QualifiedKey,
+        opening: Opening,
+        readers: Vec<(String, Recipient)>,
+    ) -> Result<String> {
+        let key = key.clone();
+        self.run(move |backend| {
+            let hash = sha256(&*opening.bytes);
+            for (reader, recipient) in readers {
+                write_checked(
+                    backend,
+                    &key.file_name(&hash, &reader),
+                    &recipient.encrypt(&opening.bytes)?,
+                )?;
+            }
+            Ok(hash)
+        })
+        .await
+    }
+
+    pub(super) async fn write(&self, name: String, file: Vec<u8>) -> Result<()> {
+        self.run(move |backend| write_checked(backend, &name, &file)).await
+    }
+
+    /// Reads and verifies a reader's file of one version. Returns the opening and the encrypted file.
+    pub(super) async fn load(
+        &self,
+        key: &QualifiedKey,
+        hash: &str,
+        reader: &str,
+        identity: &Identity,
+    ) -> Result<(Opening, Vec<u8>)> {
+        let (name, limit) = (key.file_name(hash, reader), self.value_limit);
+        let mismatch = PrivateError::Mismatch(format!(
+            "the file of '{}' is damaged, or is not the one that the chain records; sync from another vault, or have \
+             the owner share or put it again ({self}/{name})",
+            key.key
+        ));
+        let (key, hash, identity) = (key.clone(), hash.to_owned(), identity.clone());
+        self.run(move |backend| {
+            let file_limit = limit.saturating_add(OVERHEAD_BYTES);
+            let file = match backend.read(&name, 0..file_limit as u64) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Err(PrivateError::NotInVault(key.key))),
+                Err(error) if error.kind() == ErrorKind::NotSeekable => return Ok(Err(mismatch)),
+                file => file?,
+            };
+            let opening = identity
+                .decrypt(&file)
+                .and_then(|plain| Opening::verify(plain, &key, &hash));
+            Ok(match opening {
+                Some(opening) if opening.value().len() <= limit => Ok((opening, file)),
+                None if file.len() < file_limit => Err(mismatch),
+                _ if limit < MAX_VALUE_BYTES => Err(PrivateError::TooLarge(limit)),
+                _ => Err(mismatch),
+            })
+        })
+        .await?
+    }
+
+    /// Omits names with control characters, which no writer makes and S3 cannot delete.
+    pub(super) async fn list(&self, prefix: String) -> Result<Vec<String>> {
+        let files = self.run(move |backend| backend.list(&prefix)).await?;
+        let names = files.into_iter().map(|file| file.name);
+        Ok(names.filter(|name| !name.contains(char::is_control)).collect())
+    }
+
+    /// Returns the number of files that were still there.
+    pub(super) async fn delete(&self, names: Vec<String>) -> Result<usize> {
+        let (mut deleted, mut denied) = (0_usize, Ok(()));
+        for name in names {
+            let deletion = self.run(move |backend| match backend.delete(&name) {
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => Ok(0),
+                Err(error) => Err(io::Error::new(error.kind(), format!("{name} remains: {error}"))),
+                Ok(()) => Ok(1),
+            });
+            deleted = deleted.saturating_add(defer_denial(deletion.await, &mut denied)?);
+        }
+        denied.map(|()| deleted)
+    }
+
+    /// Deletes all files of a key. Temporary ones go first, so that none escapes by being renamed.
+    pub(super) async fn purge(&self, key: &QualifiedKey) -> Result<usize> {
+        let temporary = self.list(format!("{TEMPORARY_PREFIX}{}", key.file_prefix())).await?;
+        let mut denied = Ok(());
+        let partial = defer_denial(self.delete(temporary).await, &mut denied)?;
+        let complete = self.delete(self.list(key.file_prefix()).await?).await?;
+        denied.map(|()| partial.saturating_add(complete))
+    }
+}
+
+/// Moves a lack of permission into `denied`, to be reported at the end. In a shared vault, one file of another user must
+/// not stop the erasure of the others. Other errors concern the whole storage, so they end the work.
+pub(super) fn defer_denial<T: Default>(result: Result<T>, denied: &mut Result<()>) -> Result<T> {
+    if matches!(&result, Err(PrivateError::Vault(_, error)) if error.kind() == ErrorKind::PermissionDenied) {
+        *denied = result.map(drop);
+        return Ok(T::default());
+    }
+    result
+}
+
+fn write_checked(backend: &dyn Backend, name: &str, file: &[u8]) -> io::Result<()> {
+    backend.write(name, &mut &*file)?;
+    if backend.read(name, 0..file.len().saturating_add(1) as u64)? != file {
+        return Err(io::Error::other(format!("{name} differs from what was written")));
+    }
+    Ok(())
+}
+
+impl fmt::Display for Vault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.backend.fmt(f)
+    }
+}
+
+impl fmt::Debug for Vault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Vault({self})")
+    }
+}

@@ -1,0 +1,318 @@
+//! Publishing a recipient, and putting, sharing and erasing a value.
+//!
+//! A put writes its files before its transaction, so a hash in the chain always has them. A share and an erasure change
+//! the chain first, so the vault never gives or destroys more than the chain says.
+
+use futures_util::future::try_join_all;
+use quipu_crypto::random;
+use quipu_ledger::operation::{Condition, Operation};
+use quipu_ledger::result::Reason;
+
+use super::error::{PrivateError, Result};
+use super::identity::Recipient;
+use super::opening::{HASH_PREFIX, Opening};
+use super::records::{ACCESS_PREFIX, READER_PREFIX, decode_hash};
+use super::{Access, Identity, MAX_VALUE_BYTES, PrivateNamespace, Vault};
+use crate::protocol::Rejection;
+use crate::{Applied, FailureCheck, WriteError, Writer};
+
+/// A put whose files are in the vault, and whose transaction has yet to be sent.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct PreparedPut {
+    /// The whole transaction. It holds no secret. If one of its conditions fails, prepare the put again.
+    pub operations: Vec<Operation>,
+    /// What the chain will hold: `sha256:` and the hash of the opening.
+    pub hash: String,
+    /// The owner and readers after the put.
+    pub access: Access,
+}
+
+/// The result of [`PrivateNamespace::put`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Stored {
+    /// The transaction.
+    pub applied: Applied,
+    /// What the chain holds: `sha256:` and the hash of the opening.
+    pub hash: String,
+    /// The owner and readers after the put.
+    pub access: Access,
+}
+
+/// The result of [`PrivateNamespace::share`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Shared {
+    /// The transaction, or `None` if the organisation was a reader already.
+    pub applied: Option<Applied>,
+    /// The owner and readers afterwards.
+    pub access: Access,
+}
+
+/// The result of [`PrivateNamespace::erase`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Erased {
+    /// The transaction, or `None` if the key was erased already.
+    pub applied: Option<Applied>,
+    /// The number of files that were deleted.
+    pub deleted: usize,
+}
+
+impl PrivateNamespace {
+    /// Publishes the identity's current recipient for this organisation. Returns `None` if it was published already.
+    ///
+    /// # Errors
+    /// [`PrivateError::WrongIdentity`] if that would replace a key that the identity lacks, unless `replace` is set.
+    pub async fn publish(&self, identity: &Identity, replace: bool) -> Result<Option<Applied>> {
+        self.check().await?;
+        let name = self.organisation();
+        let record = self.record(READER_PREFIX, name).await?;
+        match record.as_deref().and_then(Recipient::parse) {
+            Some(old) if old.text() == identity.recipient() => return Ok(None),
+            Some(old) if !replace && !identity.has_key_of(&old) => {
+                return Err(PrivateError::WrongIdentity(name.into()));
+            }
+            _ => {}
+        }
+        let put = self.put_operation(READER_PREFIX, name, identity.recipient());
+        let operations = [self.unchanged(READER_PREFIX, name, record), put];
+        self.apply(name, &operations).await.map(Some)
+    }
+
+    /// Stores a new version. `readers` are organisations, and are added to the owner and the key's earlier readers.
+    /// An earlier reader that has left the network or withdrawn its recipient gets no file, so it cannot block the key.
+    /// If the transaction provably fails, its files are deleted. After other errors they stay until the erasure.
+    ///
+    /// # Errors
+    /// Mainly [`PrivateError::NotOwner`], `Erased`, `NoRecipient` and `Conflict`.
+    pub async fn put(
+        &self,
+        vault: &Vault,
+        identity: &Identity,
+        key: &str,
+        value: &[u8],
+        readers: &[String],
+    ) -> Result<Stored> {
+        let put = self.prepare_put(vault, identity, key, value, readers).await?;
+        let Writer { client, timeout, .. } = &self.writer;
+        let applied = Box::pin(self.writer.apply(&put.operations)).await;
+        if let Err(WriteError::Failed { id, .. }) = applied
+            && client.check_failure(id, *timeout).await == FailureCheck::Failed
+        {
+            // They may be for a replaced recipient, or of a key that another organisation has taken.
+            let (prefix, hash) = (self.qualify(key)?.file_prefix(), decode_hash(key, put.hash.as_bytes())?);
+            vault.delete(vault.list(format!("{prefix}.{hash}")).await?).await?;
+        }
+        let applied = applied.map_err(|error| write_error(key, error));
+        let (applied, hash, access) = (self.clean_up(vault, key, applied).await?, put.hash, put.access);
+        Ok(Stored { applied, hash, access })
+    }
+
+    /// The first half of [`Self::put`], for a caller that signs and sends the transaction itself. If that fails, call
+    /// [`Self::finish_put`].
+    ///
+    /// # Errors
+    /// As [`Self::put`].
+    pub async fn prepare_put(
+        &self,
+        vault: &Vault,
+        identity: &Identity,
+        key: &str,
+        value: &[u8],
+        readers: &[String],
+    ) -> Result<PreparedPut> {
+        if value.len() > MAX_VALUE_BYTES {
+            return Err(PrivateError::Invalid("a private value has at most 64 MiB".into()));
+        }
+        let (mut access, unchanged) = self.live_access(vault, key).await?;
+        for reader in readers {
+            access.add_reader(reader)?;
+        }
+        let names = Vec::from_iter(access.readers.iter().filter(|name| self.is_in_network(name)));
+        let reads = Vec::from_iter(names.iter().map(|name| self.record(READER_PREFIX, name)));
+        let (records, mut recipients, mut conditions) = (try_join_all(reads).await?, Vec::new(), Vec::new());
+        for (name, record) in names.into_iter().zip(records) {
+            // An invalid record gets no condition, because it could fill the transaction.
+            if let Some(recipient) = record.as_deref().and_then(Recipient::parse) {
+                recipients.push((name.clone(), recipient));
+                conditions.push(self.unchanged(READER_PREFIX, name, record));
+            } else if record.is_none() {
+                conditions.push(self.unchanged(READER_PREFIX, name, None));
+            }
+        }
+        for required in [&access.owner].into_iter().chain(readers) {
+            let reader = recipients.iter().find(|(name, _)| name == required);
+            self.check_reader(
+                reader.ok_or_else(|| PrivateError::NoRecipient(required.clone()))?,
+                identity,
+            )?;
+        }
+        let salt = random::bytes().map_err(|error| WriteError::Unsigned(error.to_string()))?;
+        let qualified = self.qualify(key)?;
+        let opening = Opening::new(&qualified, salt, value);
+        let stored = vault.store(&qualified, opening, recipients).await;
+        let hash = HASH_PREFIX.to_owned() + &self.clean_up(vault, key, stored).await?;
+        let record = self.put_operation(ACCESS_PREFIX, key, access.encode());
+        let mut operations = vec![unchanged, record, self.put_operation("", key, hash.as_str())];
+        operations.extend(conditions);
+        Ok(PreparedPut {
+            operations,
+            hash,
+            access,
+        })
+    }
+
+    /// Deletes the key's files if it is erased, because a concurrent erasure may have missed those of a put. It is safe
+    /// after any outcome.
+    ///
+    /// # Errors
+    /// [`PrivateError::Erased`] once those files are deleted, or as [`Self::finish_erase`].
+    pub async fn finish_put(&self, vault: &Vault, key: &str) -> Result<()> {
+        match self.finish_erase(vault, key).await {
+            Err(PrivateError::Conflict(_)) => Ok(()),
+            deleted => deleted.and(Err(PrivateError::Erased(key.into()))),
+        }
+    }
+
+    /// Adds a reader permanently, and writes its file of the current version. For an existing reader it writes the file
+    /// again, which replaces one that is lost, damaged or for an old key.
+    ///
+    /// # Errors
+    /// As [`Self::put`] and [`Self::get`].
+    pub async fn share(&self, vault: &Vault, identity: &Identity, key: &str, with: &str) -> Result<Shared> {
+        let (mut access, unchanged) = self.live_access(vault, key).await?;
+        let (reader, mut applied) = (self.reader(with).await?, None);
+        self.check_reader(&reader, identity)?;
+        if access.add_reader(with)? {
+            // A reader cannot be taken back, so first make sure that there is a value to give it.
+            self.get(vault, identity, key, None).await?;
+            let record = self.put_operation(ACCESS_PREFIX, key, access.encode());
+            let recipient = self.unchanged(READER_PREFIX, with, Some(reader.1.text().into()));
+            applied = Some(self.apply(key, &[unchanged, record, recipient]).await?);
+        }
+        // A put may have come just before the transaction. Every later one includes the new reader.
+        let current = self.get(vault, identity, key, None).await?;
+        let stored = vault.store(&self.qualify(key)?, current.opening, vec![reader]).await;
+        self.finish_put(vault, key).await?;
+        stored.map(|_| Shared { applied, access })
+    }
+
+    /// Marks the key as erased permanently, and deletes all its files from `vault`. Other vaults follow when they
+    /// [sync](Self::sync). The key need not have a value, because its put may never have arrived.
+    ///
+    /// # Errors
+    /// Mainly [`PrivateError::NotOwner`] and `Conflict`. After any error, files may remain.
+    pub async fn erase(&self, vault: &Vault, key: &str) -> Result<Erased> {
+        let applied = match self.prepare_erase(key).await?.as_slice() {
+            [] => None,
+            operations => Some(self.apply(key, operations).await?),
+        };
+        let deleted = self.finish_erase(vault, key).await?;
+        Ok(Erased { applied, deleted })
+    }
+
+    /// The transaction of [`Self::erase`], or no operations if the key is erased already. In both cases, call
+    /// [`Self::finish_erase`] afterwards.
+    ///
+    /// # Errors
+    /// As [`Self::erase`].
+    pub async fn prepare_erase(&self, key: &str) -> Result<Vec<Operation>> {
+        let (access, unchanged) = self.own_access(key).await?;
+        let mut operations = vec![unchanged];
+        if !access.erased {
+            operations.push(self.put_operation(ACCESS_PREFIX, key, Access { erased: true, ..access }.encode()));
+        } else if self.record("", key).await?.is_none() {
+            return Ok(Vec::new());
+        }
+        let (namespace, key) = (self.namespace.clone(), key.into());
+        operations.push(Operation::Delete { namespace, key });
+        Ok(operations)
+    }
+
+    /// Deletes the files of a key that the chain shows as erased, and returns their number.
+    ///
+    /// # Errors
+    /// [`PrivateError::Conflict`] if the key is not erased, or if a read or the vault fails.
+    pub async fn finish_erase(&self, vault: &Vault, key: &str) -> Result<usize> {
+        let qualified = self.qualify(key)?;
+        if !self.access(key).await?.is_some_and(|access| access.erased) {
+            return Err(PrivateError::Conflict(key.into()));
+        }
+        self.check().await?;
+        vault.purge(&qualified).await
+    }
+
+    /// The access record of a key that this member may change, or a new one, and the condition that it is still so.
+    async fn own_access(&self, key: &str) -> Result<(Access, Operation)> {
+        self.qualify(key)?;
+        self.check().await?;
+        let (record, owner) = (self.record(ACCESS_PREFIX, key).await?, self.organisation());
+        let access = match &record {
+            Some(record) => Access::decode(key, record)?,
+            None => Access {
+                owner: owner.into(),
+                readers: vec![owner.into()],
+                erased: false,
+            },
+        };
+        if access.owner != owner {
+            return Err(PrivateError::NotOwner(access.owner));
+        }
+        // Otherwise a put would leave files that its sender cannot erase.
+        if !self.membership.may_write(&self.member, &self.namespace) {
+            let (operation, namespace) = (0, self.namespace.clone());
+            return Err(WriteError::from(Rejection::NotPermitted { operation, namespace }).into());
+        }
+        Ok((access, self.unchanged(ACCESS_PREFIX, key, record)))
+    }
+
+    /// Like [`Self::own_access`], but refuses an erased key, after deleting what an interrupted call has left of it.
+    async fn live_access(&self, vault: &Vault, key: &str) -> Result<(Access, Operation)> {
+        let (access, unchanged) = self.own_access(key).await?;
+        if access.erased {
+            vault.purge(&self.qualify(key)?).await?;
+            return Err(PrivateError::Erased(key.into()));
+        }
+        Ok((access, unchanged))
+    }
+
+    /// Runs [`Self::finish_put`] if a concurrent erasure may have caused `result`.
+    async fn clean_up<T>(&self, vault: &Vault, key: &str, result: Result<T>) -> Result<T> {
+        if let Err(PrivateError::Conflict(_) | PrivateError::Vault(..)) = result {
+            self.finish_put(vault, key).await?;
+        }
+        result
+    }
+
+    async fn apply(&self, key: &str, operations: &[Operation]) -> Result<Applied> {
+        let applied = Box::pin(self.writer.apply(operations)).await;
+        applied.map_err(|error| write_error(key, error))
+    }
+
+    pub(super) fn put_operation(&self, prefix: &str, name: &str, value: impl Into<Vec<u8>>) -> Operation {
+        let (namespace, key, value) = (self.namespace.clone(), [prefix, name].concat().into(), value.into());
+        Operation::Put { namespace, key, value }
+    }
+
+    /// Compares values and not versions, so that concurrent puts with the same readers do not conflict.
+    fn unchanged(&self, prefix: &str, name: &str, record: Option<Vec<u8>>) -> Operation {
+        Operation::Require {
+            namespace: self.namespace.clone(),
+            key: [prefix, name].concat().into(),
+            condition: record.map_or(Condition::Absent, Condition::Value),
+        }
+    }
+}
+
+fn write_error(key: &str, error: WriteError) -> PrivateError {
+    match error {
+        WriteError::Failed {
+            reason: Reason::RequirementFailed { .. },
+            detail: None,
+            ..
+        } => PrivateError::Conflict(key.into()),
+        error => error.into(),
+    }
+}
