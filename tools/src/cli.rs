@@ -16,7 +16,7 @@ use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
 use crate::commands::audit::{archive, evidence, export, import, mapreduce, mirror, proof, receipt, verify, witness};
-use crate::commands::data::{asset, block, get, history, owner, rules, scan, tx, watch};
+use crate::commands::data::{asset, block, get, history, owner, private, rules, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
 use crate::commands::linked::{intent, link, relay, shard};
 use crate::commands::ops::{backup, doctor, top};
@@ -127,6 +127,12 @@ pub(crate) enum Command {
     /// organisation. The first put of a key makes its sender the owner.
     #[command(subcommand)]
     Owner(owner::OwnerCommand),
+    /// Store values that only chosen organisations can read, disclose them, and erase them.
+    ///
+    /// The chain holds only a salted hash. The value is encrypted for each reader and kept in a vault, a directory or an
+    /// S3 prefix that the nodes never see. The examples assume that QUIPU_VAULT and QUIPU_IDENTITY are set.
+    #[command(subcommand)]
+    Private(private::PrivateCommand),
     /// Serve an HTTP API that signs for applications in any language.
     ///
     /// Takes plain JSON, and signs, routes and retries with member keys. A request with an Idempotency-Key header is
@@ -302,6 +308,7 @@ impl Command {
             Self::Genesis(command) => command.run(global, *output),
             Self::Tx(command) => command.run(global, *output),
             Self::Owner(command) => command.run(global, *output),
+            Self::Private(command) => command.run(global, *output),
             Self::Asset(command) => command.run(global, *output),
             Self::Gateway(command) => command.run(global, *output),
             Self::Link(command) => command.run(global, *output),
@@ -349,6 +356,9 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
                 let others = Vec::from_iter(args.iter().filter(|arg| **arg != command.target).cloned());
                 mirror::refuse_passwords(&others).map_err(|error| output.report_error(&error))?;
             }
+            if let Command::Private(_) = &cli.command {
+                private::refuse_identities(&args).map_err(|error| output.report_error(&error))?;
+            }
             sharded::resolve(&mut cli.global, &matches, output).map_err(|error| output.report_error(&error))?;
             return Ok((cli, output));
         }
@@ -365,6 +375,12 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
         let is_word = |arg: &ContextValue| !arg.to_string().starts_with('-');
         if error.kind() == ErrorKind::UnknownArgument && error.get(ContextKind::InvalidArg).is_some_and(is_word) {
             error.insert(ContextKind::InvalidArg, ContextValue::String("...".to_owned()));
+        }
+    }
+    if error.use_stderr() && args.iter().any(|arg| arg == "private") {
+        private::refuse_identities(&args).map_err(|error| output.report_error(&error))?;
+        if args.iter().skip_while(|arg| *arg != "private").any(|arg| arg == "put") {
+            private::hide_stray_argument(&mut error);
         }
     }
     match error.kind() {

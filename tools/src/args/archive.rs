@@ -13,9 +13,9 @@ use crate::error::{CliError, ExitKind};
 use crate::output::format::read_duration;
 
 /// Set on each option, because `next_help_heading` would also apply to the options declared after this group.
-const S3_HEADING: &str = "Options for an archive in S3";
+const S3_HEADING: &str = "Options for S3";
 
-/// How to reach an archive in S3.
+/// How to reach an archive or a vault in S3.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct S3Args {
     /// The URL of an S3-compatible server (default: AWS_ENDPOINT_URL, or else Amazon S3).

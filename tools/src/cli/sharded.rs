@@ -57,7 +57,7 @@ fn scope(command: &[&str]) -> Option<Scope> {
         | ["receipt" | "evidence" | "proof" | "archive" | "backup", _]
         | ["rules", "eval" | "test"]
         | ["witness", "get"]
-        | ["gateway", ..]
+        | ["gateway" | "private", ..]
         | ["doctor" | "verify" | "audit" | "export" | "import" | "completions" | "man"] => Scope::Unaffected,
         _ => return None,
     })

@@ -11,6 +11,7 @@ mod verdict;
 
 use clap::Subcommand;
 
+pub(super) use self::set::require_rules_name;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;

@@ -254,7 +254,7 @@ pub(crate) fn missing_error(name: &Name) -> CliError {
 }
 
 /// Parses at most [`MAX_GRANTS`] grants separated by commas, or `nobody`. Returns them sorted and without duplicates.
-fn read_writers(text: &str) -> Result<Vec<Grant>, CliError> {
+pub(crate) fn read_writers(text: &str) -> Result<Vec<Grant>, CliError> {
     if text.trim() == "nobody" {
         return Ok(Vec::new());
     }
@@ -273,7 +273,7 @@ fn read_writers(text: &str) -> Result<Vec<Grant>, CliError> {
 }
 
 /// Refuses grants to organisations and members that do not exist. A role may be granted before any member has it.
-fn require_grantees(membership: &mut Membership, writers: &[Grant]) -> Result<(), CliError> {
+pub(crate) fn require_grantees(membership: &mut Membership, writers: &[Grant]) -> Result<(), CliError> {
     writers.iter().try_for_each(|grant| match grant {
         Grant::Organisation(name) => organisation::find(membership, name).map(drop),
         Grant::Member(name) => member::find(membership, name).map(drop),

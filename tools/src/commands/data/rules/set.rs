@@ -41,11 +41,7 @@ pub(crate) struct Set {
 impl Set {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let name = &self.namespace;
-        if name.as_str() == SYSTEM_NAMESPACE || !Policy::is_allowed_for(name) {
-            return Err(CliError::refused(Detail::ReservedName, format!("namespace '{name}' cannot have rules")).hint(format!(
-                "choose a name of at most {MAX_POLICY_NAMESPACE_BYTES} bytes that does not end in '.owner' or '.balance'"
-            )));
-        }
+        require_rules_name(name)?;
         let file = RuleFile::read(&self.file, name)?;
         let failures = Vec::from_iter(
             run_tests(&file)
@@ -80,6 +76,16 @@ impl Set {
                     .collect())
             })
     }
+}
+
+/// Fails if a namespace of this name can have no rules.
+pub(crate) fn require_rules_name(name: &Namespace) -> Result<(), CliError> {
+    if name.as_str() == SYSTEM_NAMESPACE || !Policy::is_allowed_for(name) {
+        return Err(CliError::refused(Detail::ReservedName, format!("namespace '{name}' cannot have rules")).hint(format!(
+            "choose a name of at most {MAX_POLICY_NAMESPACE_BYTES} bytes that does not end in '.owner' or '.balance'"
+        )));
+    }
+    Ok(())
 }
 
 /// Whether the ledger has the namespace, or may have it as a companion or as its system namespace.

@@ -100,6 +100,20 @@ impl SharedChangeArgs {
         }
     }
 
+    pub(crate) const fn identity(&self) -> &IdentityArgs {
+        &self.change.identity
+    }
+
+    /// Whether `--sign` was given, so that nothing is sent.
+    pub(crate) const fn writes_file(&self) -> bool {
+        self.change.sign.is_some()
+    }
+
+    /// Whether `--administrator` was given.
+    pub(crate) const fn names_administrators(&self) -> bool {
+        !self.change.approving.administrators.is_empty()
+    }
+
     /// These options, with the user's consent to reuse names.
     pub(crate) fn with_reuse(&self, reuse: ReuseArgs) -> Self {
         let mut args = self.clone();

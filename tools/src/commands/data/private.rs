@@ -1,0 +1,74 @@
+//! `quipu private`: values of which the chain holds only a salted hash.
+//!
+//! Errors never repeat an argument that may be a value or an identity, and no value passes through a temporary file.
+
+mod args;
+mod error;
+mod init;
+mod read;
+mod sync;
+mod view;
+mod write;
+
+use clap::Subcommand;
+
+pub(crate) use self::error::{hide_stray_argument, refuse_identities};
+use crate::args::GlobalArgs;
+use crate::error::CliError;
+use crate::output::Output;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PrivateCommand {
+    /// Create a private namespace, or join one. Each organisation runs this once.
+    ///
+    /// Creates the identity file if it is missing, and publishes its public key, the recipient. Only a new namespace
+    /// needs the administrators' approval. It also upgrades the chain to protocol level 5 if necessary, which cannot be
+    /// rolled back. With --sign, only writes that request: run `init` again after `request send`. Needs no vault.
+    Init(init::Init),
+    /// Encrypt a value for its readers, and record its salted hash.
+    ///
+    /// The first put makes your organisation the key's owner, which is always a reader. The key, the owner and the
+    /// readers are visible to all members. An interrupted command can be repeated.
+    Put(write::Put),
+    /// Decrypt a value, and check it against the chain before printing it.
+    ///
+    /// Escapes control characters and adds a newline. For the exact bytes, use --raw or --out.
+    ///
+    /// Exits with code 3 if the vault's file does not match the chain. Exits with code 4 if the key does not exist or
+    /// was erased, if your organisation is not a reader, or if the vault lacks the file.
+    Get(read::Get),
+    /// Let another organisation read the current and all later versions of a value.
+    ///
+    /// Only the owner can share, and a reader cannot be removed. An interrupted command can be repeated.
+    Share(write::Share),
+    /// Write the files that prove one version of a value to an outsider.
+    ///
+    /// `opening` has the salt and the plain value, and `receipt` proves its put. Anyone who has the genesis can check
+    /// them offline with `quipu receipt verify --file`. Every reader can disclose, and erasure does not undo it.
+    Disclose(read::Disclose),
+    /// Erase all versions of a value, permanently.
+    ///
+    /// Records the erasure in the chain, then deletes the key's files in this vault. Other vaults follow at their next
+    /// `sync`. Only the owner can erase, and the key can never be used again, even if it had no value. Needs no
+    /// identity. An interrupted command can be repeated.
+    Erase(write::Erase),
+    /// Delete the files of erased keys, copy files from another vault, and check the vault.
+    ///
+    /// Each organisation should run this regularly. After its report, exits with code 3 if a current value that your
+    /// organisation may read is damaged, or else with code 4 if one is missing.
+    Sync(sync::SyncVault),
+}
+
+impl PrivateCommand {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        match self {
+            Self::Init(command) => command.run(global, output),
+            Self::Put(command) => command.run(global, output),
+            Self::Get(command) => command.run(global, output),
+            Self::Share(command) => command.run(global, output),
+            Self::Disclose(command) => command.run(global, output),
+            Self::Erase(command) => command.run(global, output),
+            Self::Sync(command) => command.run(global, output),
+        }
+    }
+}

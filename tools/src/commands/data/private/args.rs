@@ -1,0 +1,91 @@
+//! The options that all `private` subcommands share.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use quipu_archive::Location;
+use quipu_client::private::{Identity, PrivateError, PrivateNamespace, Vault};
+use quipu_ledger::display::quote_word;
+use quipu_ledger::operation::Namespace;
+use serde_json::{Value, json};
+
+use crate::args::archive::S3Args;
+use crate::args::path_parser;
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::format::{read_namespace, with_fields};
+use crate::session::Session;
+
+#[derive(Args, Debug)]
+pub(super) struct PrivateArgs {
+    /// The private namespace.
+    #[arg(long, default_value = "private", value_parser = read_namespace)]
+    pub(super) namespace: Namespace,
+    /// Your organisation's age key file, with mode 0600. It decrypts, while --key signs.
+    #[arg(long = "identity", value_name = "FILE", value_parser = path_parser())]
+    #[arg(env = "QUIPU_IDENTITY", hide_env_values = true)]
+    identity_file: Option<PathBuf>,
+    /// Where the encrypted values are stored: a directory, or s3://BUCKET/PREFIX.
+    #[arg(long, env = "QUIPU_VAULT", hide_env_values = true)]
+    vault: Option<String>,
+    #[command(flatten)]
+    pub(super) s3: S3Args,
+}
+
+impl PrivateArgs {
+    pub(super) fn identity_file(&self) -> Result<&Path, CliError> {
+        let hint = "name your organisation's age key file with --identity or QUIPU_IDENTITY; `private init` creates it";
+        let file = self.identity_file.as_deref().filter(|file| *file != "");
+        file.ok_or_else(|| CliError::usage("no identity was given").hint(hint))
+    }
+
+    pub(super) fn vault(&self) -> Result<Vault, CliError> {
+        match self.vault.as_deref() {
+            None | Some("") => Err(CliError::usage("no vault was given")
+                .hint("give --vault or QUIPU_VAULT: a directory, or s3://BUCKET/PREFIX")),
+            Some(place) => self.s3.vault(place),
+        }
+    }
+
+    /// Warns if the vault does not exist, because a mistyped path would otherwise pass for a completed erasure.
+    pub(super) fn warn_if_absent(&self, output: Output, json: Value) -> Value {
+        let Some(warning) = self.vault.as_deref().and_then(absence) else {
+            return json;
+        };
+        output.note(format_args!("warning: {warning}"));
+        with_fields(json, [("warnings", json!([warning]))])
+    }
+
+    pub(super) fn open(&self) -> Result<(Vault, Identity), CliError> {
+        Ok((self.vault()?, Identity::load(self.identity_file()?)?))
+    }
+
+    /// Runs `work` as the session's member. `timeout` is that of each request, unless `--timeout` is given.
+    pub(super) fn run<T>(
+        &self,
+        session: &Session,
+        timeout: Duration,
+        work: impl AsyncFnOnce(PrivateNamespace) -> Result<T, PrivateError>,
+    ) -> Result<T, CliError> {
+        let (network, timeout) = (session.genesis.network_id(), session.timeout.unwrap_or(timeout));
+        let writer = session.client.writer_with(session.key.clone(), network, timeout);
+        session.run(async { Ok(work(PrivateNamespace::open(writer, self.namespace.clone()).await?).await?) })
+    }
+}
+
+/// A message if `place` is a directory that does not exist. The library treats that as an empty vault.
+pub(super) fn absence(place: &str) -> Option<String> {
+    let is_absent = matches!(Location::parse(place), Ok(Location::Directory(dir)) if !dir.exists());
+    is_absent.then(|| format!("the vault {} does not exist; check its path", quote_word(place)))
+}
+
+impl S3Args {
+    /// The vault at `place`, which is not contacted yet.
+    pub(crate) fn vault(&self, place: &str) -> Result<Vault, CliError> {
+        match Location::parse(place) {
+            Ok(location @ Location::S3 { .. }) => Ok(Vault::new(location.connect(|| self.settings())?)),
+            _ => Ok(Vault::open(place)?),
+        }
+    }
+}

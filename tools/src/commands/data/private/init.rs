@@ -1,0 +1,138 @@
+//! `private init`: requests a private namespace if it is new, and publishes the organisation's recipient.
+
+use std::path::Path;
+
+use clap::Args;
+use quipu_client::private::{Identity, PrivateError, PrivateNamespace, rules};
+use quipu_ledger::display::quote_word;
+use quipu_ledger::membership::NamespaceRights;
+use serde_json::json;
+
+use super::args::PrivateArgs;
+use super::view::print_write;
+use crate::args::GlobalArgs;
+use crate::commands::data::rules::require_rules_name;
+use crate::commands::governance::namespace::{read_writers, require_grantees};
+use crate::commands::governance::reconfigure::{Goal, SharedChangeArgs, has_keys};
+use crate::error::CliError;
+use crate::input;
+use crate::output::Output;
+use crate::rpc::membership::FetchedMembership;
+use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
+
+const LOST_KEY_WARNING: &str = "warning: this file lacks the previous key, which opens the existing values; if you \
+                                still have that identity file, put its lines at the top of this one";
+
+#[derive(Args, Debug)]
+pub(crate) struct Init {
+    /// Add a new key to the identity file, and publish it. The old keys stay in the file, to open existing values.
+    #[arg(long, conflicts_with_all = ["sign", "writers"])]
+    rotate: bool,
+    /// Who may write to a new namespace, as for `namespace add` (default: everyone). Each reader needs this permission
+    /// to publish its recipient.
+    #[arg(long, value_name = "GRANT,...")]
+    writers: Option<String>,
+    #[command(flatten)]
+    args: PrivateArgs,
+    #[command(flatten)]
+    asking: SharedChangeArgs,
+}
+
+impl Init {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let name = &self.args.namespace;
+        require_rules_name(name)?;
+        if self.asking.writes_file() {
+            self.request_namespace(global, output)?;
+            output.note("note: after `request send`, each organisation runs `quipu private init` without --sign");
+            return Ok(());
+        }
+        let (file, member) = (self.args.identity_file()?, self.asking.identity());
+        let existing = (file.exists() && !self.rotate)
+            .then(|| Identity::load(file))
+            .transpose()?;
+        let session = Session::open(global, member)?;
+        let current = session.run(FetchedMembership::read(
+            &session.client,
+            global.timeout.unwrap_or(READ_TIMEOUT),
+        ))?;
+        let is_new = current.membership.rights(name).is_none();
+        if !is_new && self.writers.is_some() {
+            output.note("warning: the namespace exists, and keeps its writers; see `quipu namespace set-writers`");
+        }
+        // With --administrator, this also resumes a request that has reached only some shards.
+        if !self.rotate && (is_new || self.asking.names_administrators()) {
+            let requested = self.request_namespace(global, output.as_notes());
+            requested.map_err(|error| CliError {
+                message: format!("cannot create the namespace '{name}': {}", error.message),
+                ..error
+            })?;
+        }
+        let session = session
+            .reopen_with(&session.connection_key())?
+            .signing_with(session.key);
+        let (applied, organisation, recipient) = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
+            private.check().await?;
+            let identity = match existing {
+                None if self.rotate && file.exists() => Identity::rotate(file)?,
+                Some(identity) => identity,
+                None => self.create_identity(&private, file, output).await?,
+            };
+            if self.rotate {
+                output.note(match private.check_identity(&identity).await {
+                    Err(PrivateError::WrongIdentity(_)) => LOST_KEY_WARNING,
+                    _ => "note: update every copy of the identity file; run `init` in other namespaces that use it",
+                });
+            }
+            let applied = private.publish(&identity, self.rotate).await?;
+            Ok((applied, private.organisation().to_owned(), identity.recipient()))
+        })?;
+        let text = format!(
+            "the recipient of {} in namespace {name} is {recipient}",
+            quote_word(&organisation)
+        );
+        let (name, file) = (name.as_str(), file.to_string_lossy());
+        let json = json!({"namespace": name, "organisation": organisation, "identity": file, "recipient": recipient});
+        print_write(output, applied, json, &text)
+    }
+
+    /// Creates the missing identity file, unless the organisation has one elsewhere.
+    async fn create_identity(
+        &self,
+        private: &PrivateNamespace,
+        file: &Path,
+        output: Output,
+    ) -> Result<Identity, PrivateError> {
+        if !self.rotate && private.recipient(private.organisation()).await?.is_some() {
+            let text = "does not exist, but your organisation has an identity; use that, or --rotate if it is lost";
+            return Err(PrivateError::Identity(format!("{} {text}", file.display())));
+        }
+        let (identity, name) = (Identity::create(file)?, input::name(file));
+        output.note(format_args!(
+            "created the identity {name}; keep it secret, and back it up"
+        ));
+        Ok(identity)
+    }
+
+    /// Requests the rules and then the namespace, so that no record in it is older than the rules.
+    fn request_namespace(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let (name, timeout) = (&self.args.namespace, global.timeout.unwrap_or(READ_TIMEOUT));
+        let writers = read_writers(self.writers.as_deref().unwrap_or("everyone"))?;
+        let (asking, goal) = (&self.asking, Goal::Rules(name.clone(), rules(name)));
+        asking.request(global, output, Some(&goal), async |membership, context| {
+            let (client, is_listed) = (context.client, membership.rights(name).is_some());
+            let is_private = client.rules(name, None, timeout).await? == rules(name);
+            let is_used = is_listed || has_keys(client, name, timeout).await?;
+            if (is_used && !is_private) || client.policy(name, timeout).await?.is_some() {
+                let text = format!("'{name}' is or was a namespace of another kind");
+                return Err(CliError::general("not_private", text).hint("choose a new name with --namespace"));
+            }
+            if !is_listed {
+                require_grantees(membership, &writers)?;
+                let (name, writers) = (name.clone(), writers.clone());
+                membership.namespaces.push(NamespaceRights { name, writers });
+            }
+            Ok(Vec::new())
+        })
+    }
+}

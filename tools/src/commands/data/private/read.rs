@@ -1,0 +1,126 @@
+//! `private get` and `disclose`: the commands that reveal a value.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use quipu_client::private::PrivateValue;
+use quipu_crypto::id::Height;
+use quipu_ledger::display::{escape_multiline, quote_word};
+use quipu_ledger::operation::Version;
+use serde_json::{Value, json};
+
+use super::args::PrivateArgs;
+use super::view::access_json;
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::CliError;
+use crate::input;
+use crate::output::Output;
+use crate::output::format::{bytes_json, with_fields};
+use crate::session::{READ_TIMEOUT, Session};
+
+/// One version of a key.
+#[derive(Args, Debug)]
+struct Source {
+    /// The key to read.
+    key: String,
+    /// Use the version that was current after the block at this height (default: the latest).
+    #[arg(long, value_name = "HEIGHT")]
+    at: Option<Height>,
+    #[command(flatten)]
+    args: PrivateArgs,
+    #[command(flatten)]
+    member: IdentityArgs,
+}
+
+impl Source {
+    fn json(&self, found: &PrivateValue) -> Value {
+        let Version { height, position } = found.version;
+        let version = json!({"height": height.to_string(), "position": position.to_string()});
+        let json = access_json(&self.args.namespace, &self.key, &found.access);
+        with_fields(json, [("hash", json!(found.hash)), ("version", version)])
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Get {
+    /// Print only the value's bytes, without escapes or a trailing newline.
+    #[arg(long)]
+    raw: bool,
+    /// Write the value to this new file, with mode 0600.
+    #[arg(long, value_name = "FILE", conflicts_with = "raw")]
+    out: Option<PathBuf>,
+    #[command(flatten)]
+    source: Source,
+}
+
+impl Get {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let Source { key, at, args, member } = &self.source;
+        let (vault, identity) = args.open()?;
+        let found = args.run(&Session::open(global, member)?, READ_TIMEOUT, async |private| {
+            private.get(&vault, &identity, key, *at).await
+        })?;
+        let json = |field| with_fields(self.source.json(&found), [field]);
+        match &self.out {
+            Some(file) if file != "-" => {
+                create(file, found.value())?;
+                let text = format!("written to {}", input::name(file));
+                output.done(&json(("file", json!(file.to_string_lossy()))), &text, &text)
+            }
+            out if self.raw || out.is_some() => output.bytes(found.value()),
+            _ if output.is_json() => output.line(json(("value", bytes_json(found.value())))),
+            _ => output.line(escape_multiline(found.value())),
+        }
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Disclose {
+    /// The directory for the two files, which get mode 0600. Existing files are never replaced.
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    #[command(flatten)]
+    source: Source,
+}
+
+impl Disclose {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let Source { key, at, args, member } = &self.source;
+        let (vault, identity) = args.open()?;
+        let disclosure = args.run(&Session::open(global, member)?, READ_TIMEOUT, async |private| {
+            private.disclose(&vault, &identity, key, *at).await
+        })?;
+        let (receipt, opening) = (self.out.join("receipt"), self.out.join("opening"));
+        fs::create_dir_all(&self.out).map_err(|error| CliError::file(&self.out, "create", &error))?;
+        create(&receipt, &disclosure.receipt)?;
+        create(&opening, disclosure.value.opening()).inspect_err(|_| drop(fs::remove_file(&receipt)))?;
+        let (receipt, opening) = (input::name(&receipt), input::name(&opening));
+        let text = format!(
+            "wrote {receipt} and {opening}, which has the plain value; verify them with\n\
+             quipu receipt verify {receipt} --genesis GENESIS --file {opening}",
+            receipt = quote_word(&receipt),
+            opening = quote_word(&opening)
+        );
+        let id = json!(disclosure.transaction.to_string());
+        let fields = [("id", id), ("receipt", json!(receipt)), ("opening", json!(opening))];
+        let json = with_fields(self.source.json(&disclosure.value), fields);
+        output.done(&json, text, "the disclosure was written")
+    }
+}
+
+/// Writes a new file that only its owner can read. It is written in place, so that a kill leaves no hidden copy.
+fn create(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
+    let opened = File::options().write(true).create_new(true).mode(0o600).open(path);
+    let written = opened.and_then(|mut file| {
+        let written = file.write_all(bytes).and_then(|()| file.sync_all());
+        written.inspect_err(|_| drop(fs::remove_file(path)))
+    });
+    written.map_err(|error| match error.kind() {
+        ErrorKind::AlreadyExists => CliError::general("exists", format!("{} already exists", input::name(path)))
+            .hint("choose another name with --out"),
+        _ => CliError::file(path, "write", &error),
+    })
+}

@@ -1,0 +1,35 @@
+//! The text and JSON that several `private` subcommands print.
+
+use quipu_client::Applied;
+use quipu_client::private::Access;
+use quipu_ledger::display::quote_word;
+use quipu_ledger::operation::Namespace;
+use serde_json::{Value, json};
+
+use crate::error::CliError;
+use crate::output::Output;
+use crate::output::format::with_fields;
+
+pub(super) fn access_json(namespace: &Namespace, key: &str, access: &Access) -> Value {
+    json!({"namespace": namespace.as_str(), "key": key, "owner": access.owner, "readers": access.readers})
+}
+
+pub(super) fn access_text(access: &Access) -> String {
+    let readers = Vec::from_iter(access.readers.iter().map(|name| quote_word(name)));
+    format!("owner {}; readers {}", quote_word(&access.owner), readers.join(", "))
+}
+
+/// Prints the result of a write, with its transaction if it needed one.
+pub(super) fn print_write(output: Output, applied: Option<Applied>, json: Value, text: &str) -> Result<(), CliError> {
+    let id = applied.and_then(|applied| applied.id).map(|id| id.to_string());
+    let height = applied.map(|applied| applied.version.height.to_string());
+    let position = applied.map(|applied| applied.version.position.to_string());
+    let text = match (&id, &height, &position) {
+        (Some(id), Some(height), Some(position)) => {
+            format!("{id}  height {height}  position {position}  applied\n{text}")
+        }
+        _ => format!("already recorded in the chain\n{text}"),
+    };
+    let fields = [("id", id), ("height", height), ("position", position)].map(|(name, text)| (name, json!(text)));
+    output.done(&with_fields(json, fields), text, "the command has succeeded")
+}

@@ -1,0 +1,109 @@
+//! `private put`, `share` and `erase`: the commands of a key's owner.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use quipu_client::private::MAX_VALUE_BYTES;
+use serde_json::json;
+use zeroize::Zeroizing;
+
+use super::args::PrivateArgs;
+use super::view::{access_json, access_text, print_write};
+use crate::args::{GlobalArgs, IdentityArgs};
+use crate::error::CliError;
+use crate::input;
+use crate::output::Output;
+use crate::output::format::with_fields;
+use crate::output::rules::counted;
+use crate::session::{SUBMIT_TIMEOUT, Session};
+
+#[derive(Args, Debug)]
+pub(crate) struct Put {
+    /// The key: at most 1,016 bytes, without a leading dot. It can never be erased, so put no personal data in it.
+    key: String,
+    /// The file with the value, at most 64 MiB; `-` is standard input.
+    #[arg(long, value_name = "FILE")]
+    value_file: PathBuf,
+    /// The organisations that may read the value, in addition to the key's existing readers.
+    #[arg(long, value_name = "ORG,...", value_delimiter = ',')]
+    readers: Vec<String>,
+    #[command(flatten)]
+    args: PrivateArgs,
+    #[command(flatten)]
+    member: IdentityArgs,
+}
+
+impl Put {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let (vault, identity) = self.args.open()?;
+        // The path is left out of errors, because it may be the value itself.
+        let value = input::read(&self.value_file, MAX_VALUE_BYTES).map_err(|mut error| {
+            error.message = error
+                .message
+                .replacen(&input::name(&self.value_file), "--value-file", 1);
+            error.hint("pass the path of a file, or `-` and the value on standard input")
+        })?;
+        let too_large = || CliError::usage("--value-file: the value exceeds 64 MiB").hint("split it over several keys");
+        let value = Zeroizing::new(value.ok_or_else(too_large)?);
+        let readers = Vec::from_iter(self.readers.iter().filter(|name| !name.is_empty()).cloned());
+        let session = Session::open(global, &self.member)?;
+        let stored = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
+            private.put(&vault, &identity, &self.key, &value, &readers).await
+        })?;
+        let json = access_json(&self.args.namespace, &self.key, &stored.access);
+        let json = with_fields(json, [("hash", json!(stored.hash))]);
+        print_write(output, Some(stored.applied), json, &access_text(&stored.access))
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Share {
+    /// The key to share.
+    key: String,
+    /// The organisation that becomes a reader. It must have run `private init`.
+    #[arg(long, value_name = "ORG")]
+    with: String,
+    #[command(flatten)]
+    args: PrivateArgs,
+    #[command(flatten)]
+    member: IdentityArgs,
+}
+
+impl Share {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let (vault, identity) = self.args.open()?;
+        let session = Session::open(global, &self.member)?;
+        let shared = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
+            private.share(&vault, &identity, &self.key, &self.with).await
+        })?;
+        let json = access_json(&self.args.namespace, &self.key, &shared.access);
+        print_write(output, shared.applied, json, &access_text(&shared.access))
+    }
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Erase {
+    /// The key to erase.
+    key: String,
+    #[command(flatten)]
+    args: PrivateArgs,
+    #[command(flatten)]
+    member: IdentityArgs,
+}
+
+impl Erase {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let (vault, namespace) = (self.args.vault()?, self.args.namespace.as_str());
+        let session = Session::open(global, &self.member)?;
+        let erased = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
+            private.erase(&vault, &self.key).await
+        })?;
+        if erased.deleted == 0 && erased.applied.is_some() {
+            output.note("warning: the vault had no file of this key; check the spelling of the key and of --vault");
+        }
+        let json = json!({"namespace": namespace, "key": self.key, "deleted": erased.deleted.to_string()});
+        let files = counted(erased.deleted, "file");
+        let text = format!("deleted {files} in {vault}; other vaults follow at their next `quipu private sync`");
+        print_write(output, erased.applied, self.args.warn_if_absent(output, json), &text)
+    }
+}
