@@ -105,8 +105,9 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
   key = storedAddress(namespace, key);
   const path = `${namespace}/${key}`;
   const interpreter = await Interpreter.load(signal);
-  const [owners, { entry: now, inDoubt, isElsewhere }, page] = await Promise.all([
+  const [owners, access, { entry: now, inDoubt, isElsewhere }, page] = await Promise.all([
     ownerSection(interpreter, namespace, key, signal),
+    interpreter.privateValues.accessSection(namespace, key),
     readKey(namespace, key, signal),
     isDropped(key) ? { entries: [], chain: [] } : readHistory(path, after, signal),
   ]);
@@ -123,6 +124,7 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
       exists ? el("p", { class: "quiet" }, `Namespace ${namespace}.`) : noNamespace(namespace, false),
       inDoubtNote(inDoubt, "key"),
       owners,
+      access,
     );
     return;
   }
@@ -162,6 +164,8 @@ export async function showKey(place, signal, namespace, key, after = "", from = 
         ]
       : el("p", { class: "empty" }, isDropped(key) ? "No current value." : absence),
     owners,
+    // A value from before the rules is public, even if it has since got an access record.
+    (!now || meaning.value) && access,
     sections,
   );
 }

@@ -1,10 +1,11 @@
-/** Puts the binary keys and values of assets namespaces and of companions into words. */
+/** Puts the binary keys and values of assets namespaces and of companions into words, and marks private values. */
 
 import { find, get, network } from "./api.js";
 import { statusView } from "./asset-tables.mjs";
 import { LOCAL, assetRoute, governance, instructionRoute } from "./assets-api.mjs";
 import { data, el, plural } from "./dom.js";
 import { accountLink, amountView, assetLink, instructionLink, instructionWords } from "./instructions.mjs";
+import { PrivateValues } from "./private.mjs";
 import { decode, formatUnits, ownerText } from "./records.mjs";
 
 /**
@@ -43,10 +44,11 @@ export class Interpreter {
    * @param {Parameters<typeof ownerText>[1]} membership
    * @param {AbortSignal} signal
    */
-  constructor({ policies, ruled }, membership, signal) {
+  constructor(governance, membership, signal) {
     /** The namespaces that have rules. */
-    this.ruled = ruled;
-    this.#policies = policies;
+    this.ruled = governance.ruled;
+    this.privateValues = new PrivateValues(governance, signal);
+    this.#policies = governance.policies;
     this.#membership = membership;
     this.#signal = signal;
   }
@@ -86,7 +88,14 @@ export class Interpreter {
     const explainOne = async (/** @type {typeof items[0]} */ item) => {
       const value = item.value ?? item.condition?.value ?? null;
       const namespace = item.namespace ?? context.namespace ?? "";
-      const isOrdinary = await this.#predatesPolicy(namespace, item.version?.height ?? context.height);
+      const height = item.version?.height ?? context.height;
+      const isHash = typeof value === "string" && /^sha256:[0-9a-f]{64}$/.test(value);
+      const isValueKey = typeof item.key === "string" && !item.key.startsWith(".");
+      if (isHash && isValueKey && (await this.privateValues.covers(namespace, height))) {
+        item.meaning = { value: words("private value ", data(value)) };
+        return;
+      }
+      const isOrdinary = await this.#predatesPolicy(namespace, height);
       item.meaning = isOrdinary ? {} : await this.#meaning(namespace, item.key, value);
     };
     await Promise.all(items.map(explainOne));
