@@ -108,7 +108,10 @@ mod tests {
         fn an_accepted_path_reaches_the_node_unchanged(key in r"(\.|\.\.|%2e|%2E|/|%2f|\\|%5c|a){1,8}") {
             let path = format!("/v1/state/mine/{key}");
             let target = Target::new(&path.parse().unwrap(), &HeaderMap::new(), false);
-            if target.check().is_ok() {
+            let plain = key.to_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/").replace('\\', "/");
+            let has_dot_segment = ["/./", "/../"].iter().any(|dots| format!("/{plain}/").contains(dots));
+            prop_assert_eq!(target.check().is_err(), has_dot_segment);
+            if !has_dot_segment {
                 let sent = Url::parse(&target.url("http://node/")).unwrap();
                 prop_assert!(percent_decode_str(sent.path()).eq(percent_decode_str(&path)));
                 let proxied = Url::parse(&percent_decode_str(sent.as_str()).decode_utf8_lossy()).unwrap();

@@ -94,13 +94,13 @@ fn tokens_are_added_limited_and_revoked_while_the_gateway_runs() {
 #[test]
 fn a_replaced_key_file_no_longer_signs() {
     let network = Network::up(1);
-    for name in ["old", "new"] {
+    for name in ["valid", "old", "new"] {
         network.ok(&format!("key generate {name}.key"));
         network.ok(&format!("member add {name} {name}.key --role writer"));
     }
     let install = |file| fs::rename(network.path(file), network.path("app.key")).unwrap();
-    install("old.key");
-    let [first, second] = ["first", "second"].map(|name| {
+    install("valid.key");
+    let [first, second, third] = ["first", "second", "third"].map(|name| {
         let grant = "--key app.key --access write --namespace default,quipu.system";
         text(&network.ok(&format!("gateway token add {name} --dir gw {grant}"))["token"])
     });
@@ -115,12 +115,15 @@ fn a_replaced_key_file_no_longer_signs() {
             response => Err(response),
         });
     };
-    assert_eq!(signer(&first), "old");
+    assert_eq!(signer(&first), "valid");
+    // The ledger still accepts the first key, so only the change of the file can make the gateway drop it.
+    install("old.key");
+    assert_eq!(signer(&second), "old");
     network.ok("member revoke old");
     wait_for_readiness(503);
     install("new.key");
     wait_for_readiness(200);
-    assert_eq!(signer(&second), "new");
+    assert_eq!(signer(&third), "new");
     assert_eq!(put(&gateway, &second, "quipu.system").expect(403)["code"], "forbidden");
     assert!(gateway.log().contains("no `urls` in [reads]"));
 }
