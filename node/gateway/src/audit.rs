@@ -1,10 +1,12 @@
-//! The log of who had what signed. An id commits to all that was signed, so keys and values stay out of the log.
+//! The log of who had what signed, and who read which private value. An id commits to all that was signed, so the keys
+//! and values of writes stay out of the log.
 
 use std::collections::BTreeSet;
 
 use quipu_ledger::intent::SignedIntent;
-use quipu_ledger::operation::Operation;
+use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::transaction::SignedTransaction;
+use quipu_node::api::http::shared::Problem;
 
 pub(crate) fn transaction(caller: &str, transaction: &SignedTransaction) {
     let body = transaction.body();
@@ -32,6 +34,13 @@ pub(crate) fn intent(caller: &str, signed: &SignedIntent) {
             operations = leg.operations.len(),
             "signed"
         );
+    }
+}
+
+pub(crate) fn private_read(caller: &str, path: &str, result: Result<Version, &Problem>) {
+    match result {
+        Ok(version) => tracing::info!(caller, path, %version, "private read"),
+        Err(problem) => tracing::info!(caller, path, status = problem.status(), "private read refused"),
     }
 }
 

@@ -212,6 +212,18 @@ impl Caller {
         Err(Problem::new(FORBIDDEN, detail))
     }
 
+    /// Fails with 403 unless the caller has `access` to the private values of `namespace`.
+    pub(crate) fn require_private(&self, access: Access, namespace: &str) -> Result<(), Problem> {
+        if Some(access) <= self.identity.grant.private {
+            return self.require(Access::Read, namespace);
+        }
+        let detail = format!(
+            "{} needs `private = \"{access}\"` for this request in {namespace}",
+            self.id()
+        );
+        Err(Problem::new(FORBIDDEN, detail))
+    }
+
     /// Fails with 403 unless the caller has `access` to every namespace.
     pub(crate) fn require_all(&self, access: Access) -> Result<(), Problem> {
         self.require(access, ALL_NAMESPACES)

@@ -61,6 +61,9 @@ pub struct Grant {
     pub namespaces: Vec<String>,
     /// What the caller may do in them.
     pub access: Access,
+    /// What the caller may do with the private values in them. `access` gives none of this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub private: Option<Access>,
     /// The caller's rate limit, if it is not the default. 0 disables the limit.
     pub requests_per_second: Option<u32>,
 }
@@ -157,13 +160,14 @@ impl Config {
 }
 
 impl Grant {
-    /// A grant with the default rate limit.
+    /// A grant with the default rate limit, and without private values.
     #[must_use]
     pub const fn new(key: String, namespaces: Vec<String>, access: Access) -> Self {
         Self {
             key,
             namespaces,
             access,
+            private: None,
             requests_per_second: None,
         }
     }

@@ -27,11 +27,13 @@ use parking_lot::Mutex;
 use quipu_client::linked::{Ledgers, LinkedError, Written};
 use quipu_client::{ClientError, Journal, ReadError, SignedWrite, WriteError};
 use quipu_crypto::id::NetworkId;
+use quipu_ledger::operation::Operation;
 use quipu_node::api::http::shared::{Problem, ProblemType};
 
 use self::key::Key;
 pub(crate) use self::key::{fingerprint, payment_id};
-use self::record::{Fingerprint, Record, State};
+pub(crate) use self::record::Fingerprint;
+use self::record::{Record, State};
 use self::store::Store;
 pub(crate) use self::store::StoreError;
 use crate::reply::{self, Reply};
@@ -43,7 +45,7 @@ const MAX_LOCK_WAIT: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MS: u64 = 1000;
 
 const REPEAT_HINT: &str = "repeat the request with the same Idempotency-Key";
-const KEY_REUSED: ProblemType = (
+pub(crate) const KEY_REUSED: ProblemType = (
     "idempotency_key_reused",
     StatusCode::UNPROCESSABLE_ENTITY,
     "The Idempotency-Key belongs to another request",
@@ -61,6 +63,9 @@ const STORE_UNAVAILABLE: ProblemType = (
     "The gateway cannot use its store of idempotency keys",
     REPEAT_HINT,
 );
+
+/// Completes the reply to an applied transaction from its operations, before the reply is stored.
+pub(crate) type Amend = fn(Reply, &[Operation]) -> Reply;
 
 #[derive(Debug)]
 pub(crate) struct Deliveries {
@@ -87,10 +92,11 @@ impl Deliveries {
         caller: &str,
         headers: &HeaderMap,
         fingerprint: Fingerprint,
+        amend: Amend,
         ledgers: &Ledgers,
         plan: impl Future<Output = Result<Write, Problem>>,
     ) -> (Reply, bool) {
-        let result = self.try_run(caller, headers, fingerprint, ledgers, plan).await;
+        let result = self.try_run(caller, headers, fingerprint, amend, ledgers, plan).await;
         result.unwrap_or_else(|problem| (problem.into(), false))
     }
 
@@ -99,11 +105,12 @@ impl Deliveries {
         caller: &str,
         headers: &HeaderMap,
         fingerprint: Fingerprint,
+        amend: Amend,
         ledgers: &Ledgers,
         plan: impl Future<Output = Result<Write, Problem>>,
     ) -> Result<(Reply, bool), Problem> {
         let Some(key) = Key::of(caller, headers)? else {
-            return Ok((deliver(caller, None, ledgers, plan.await?).await?.0, false));
+            return Ok((deliver(caller, None, amend, ledgers, plan.await?).await?.0, false));
         };
         let store = Arc::clone(&self.store);
         let entry = Entry {
@@ -124,7 +131,11 @@ impl Deliveries {
             Some(State::Answered { status, body }) => return Ok((Reply { status, body }, true)),
             Some(State::Signed { write, is_sharded }) => {
                 let written = Box::pin(ledgers.settle(&write)).await.map_err(unknown)?;
-                written.map(|written| Reply::of(&Ok(written), &[], is_sharded))
+                let reply = written.map(|written| Reply::of(&Ok(written), &[], is_sharded));
+                match &write {
+                    SignedWrite::Transaction(signed) => reply.map(|reply| amend(reply, &signed.body().operations)),
+                    SignedWrite::Intent(_) => reply,
+                }
             }
             None => None,
         };
@@ -132,7 +143,7 @@ impl Deliveries {
         let (reply, is_final) = match earlier {
             Some(reply) => (reply, true),
             None => match plan.await {
-                Ok(write) => deliver(caller, Some(entry), ledgers, write).await?,
+                Ok(write) => deliver(caller, Some(entry), amend, ledgers, write).await?,
                 Err(problem) => unsigned(problem.into()),
             },
         };
@@ -201,6 +212,7 @@ impl Journal for Attempts {
 async fn deliver(
     caller: &str,
     entry: Option<Entry>,
+    amend: Amend,
     ledgers: &Ledgers,
     write: Write,
 ) -> Result<(Reply, bool), Problem> {
@@ -235,7 +247,9 @@ async fn deliver(
         Reply::of(&result, &write.origins, is_sharded),
         attempts.latest.lock().take(),
     );
-    let Err(error) = &result else { return Ok((reply, true)) };
+    let Err(error) = &result else {
+        return Ok((amend(reply, &write.operations), true));
+    };
     let Some(latest) = latest else {
         return Ok(unsigned(reply));
     };
@@ -247,7 +261,7 @@ async fn deliver(
         LinkedError::Write(_, WriteError::Failed { .. } | WriteError::RuleFailed { .. })
         | LinkedError::Aborted(..)
         | LinkedError::RuleFailed(..) => match Box::pin(ledgers.settle(&latest)).await.map_err(unknown)? {
-            Some(written) => Ok((Reply::of(&Ok(written), &[], is_sharded), true)),
+            Some(written) => Ok((amend(Reply::of(&Ok(written), &[], is_sharded), &write.operations), true)),
             // The caller is told to repeat the request, which must then be tried again.
             None if reply.status == StatusCode::CONFLICT => Ok((reply, false)),
             None => Ok((reply, true)),

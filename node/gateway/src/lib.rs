@@ -10,7 +10,8 @@
 //! | Looked up by its idempotency key; or else planned, signed, recorded and sent | `delivery`, `audit`, `log` |
 //! | Answered | `reply` |
 //!
-//! `reads` serves the reads and events of the node's API, `health` the probes, and `openapi` the description.
+//! `reads` serves the reads and events of the node's API, `private` the private values, `health` the probes, and
+//! `openapi` the description.
 //!
 //! # Invariants
 //!
@@ -18,6 +19,7 @@
 //! - Nothing is signed or replayed before every operation of the request has passed the scope check.
 //! - A write is answered with 200 only if it was applied.
 //! - A write that has begun continues if its caller disconnects.
+//! - No private value, and no unsalted hash of one, is logged, stored outside the vault, or quoted in an error.
 #![forbid(unsafe_code)]
 
 mod audit;
@@ -29,6 +31,7 @@ mod log;
 mod member;
 mod openapi;
 mod planner;
+mod private;
 mod reads;
 mod reply;
 mod scope;
@@ -39,4 +42,5 @@ mod write;
 pub use self::config::{Access, ConfigError, ConfigFile, Grant};
 pub use self::log::LogWriter;
 pub use self::planner::{Connect, Draft, PlanError, PlanOptions, Planned, Planner, Source};
+pub use self::private::PrivateValues;
 pub use self::server::{Server, Settings, StartError};

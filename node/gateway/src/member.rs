@@ -35,6 +35,8 @@ pub(crate) struct Layout {
     read_at: Instant,
     /// Whether the last write has shown that the namespace is in use.
     is_in_use: bool,
+    /// When the rules were last read, and whether they were those of a private namespace.
+    privacy: Option<(Instant, bool)>,
 }
 
 impl Layout {
@@ -92,11 +94,33 @@ impl Member {
             shards: None,
             read_at,
             is_in_use: false,
+            privacy: None,
         });
         // Concurrent lookups end up with one client, and share its routes.
         layout.shards = layout.shards.take().or(shards);
         (layout.policy, layout.read_at) = (layout.policy.or(policy), read_at);
         Ok(layout.clone())
+    }
+
+    /// Whether `namespace` has a rule for private values, as read no earlier than `max_age` before `requested_at`.
+    pub(crate) async fn is_private(
+        &self,
+        namespace: &Namespace,
+        requested_at: Instant,
+        max_age: Duration,
+    ) -> Result<bool, Problem> {
+        let cached = self.layouts.lock().get(namespace).and_then(|layout| layout.privacy);
+        if let Some((_, is_private)) = cached.filter(|(read_at, _)| requested_at.duration_since(*read_at) <= max_age) {
+            return Ok(is_private);
+        }
+        let (first, read_at) = (self.ledgers.first(), Instant::now());
+        let rules = Box::pin(first.client.rules(namespace, None, first.timeout)).await;
+        let rules = rules.map_err(|error| reply::problem(&LinkedError::Read(first.name.clone(), error)))?;
+        let is_private = rules.find("private-value").is_some();
+        if let Some(layout) = self.layouts.lock().get_mut(namespace) {
+            layout.privacy = Some((read_at, is_private));
+        }
+        Ok(is_private)
     }
 
     /// Notes whether a write to `namespaces` was applied.

@@ -12,7 +12,7 @@ use utoipa::openapi::{Content, OpenApi as Document, Ref, RefOr, Response};
 
 use crate::reply::Refusal;
 use crate::write::routes;
-use crate::{health, reads};
+use crate::{health, private, reads};
 
 /// Error responses of every route under `/v1`.
 const COMMON_ERRORS: [(&str, &str); 6] = [
@@ -46,7 +46,10 @@ const WRITE_ERRORS: [(&str, &str); 4] = [
              are `application/problem+json` with a stable `code`.",
     ),
     servers((url = ".", description = "The gateway that serves this document")),
-    paths(routes::apply, routes::put, routes::pay, health::live, health::ready),
+    paths(
+        routes::apply, routes::put, routes::pay, routes::put_private, routes::erase_private, private::read::get,
+        health::live, health::ready,
+    ),
     components(schemas(Problem, Refusal)),
     security(("token" = [])),
 )]
@@ -60,9 +63,13 @@ fn document() -> Document {
     components.security_schemes.clear();
     components.add_security_scheme("token", SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer)));
     for (path, item) in &mut document.paths.paths {
-        for operation in [&mut item.get, &mut item.post, &mut item.put].into_iter().flatten() {
+        let writes = [&mut item.post, &mut item.put, &mut item.delete].into_iter().flatten();
+        for (operation, is_write) in writes
+            .map(|it| (it, true))
+            .chain(item.get.as_mut().map(|it| (it, false)))
+        {
             let common = COMMON_ERRORS.iter().filter(|_| path.starts_with("/v1/"));
-            let of_writes = WRITE_ERRORS.iter().filter(|_| operation.request_body.is_some());
+            let of_writes = WRITE_ERRORS.iter().filter(|_| is_write);
             let responses = &mut operation.responses.responses;
             for (status, description) in common.chain(of_writes) {
                 responses

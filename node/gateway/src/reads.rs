@@ -84,7 +84,8 @@ const ROUTES: [(&str, Kind); 29] = [
 ];
 
 /// An answer depends on the token, so no cache may keep it. A browser must not take a raw value for a page.
-const RESPONSE_HEADERS: [(&str, &str); 2] = [("cache-control", "no-store"), ("x-content-type-options", "nosniff")];
+pub(crate) const RESPONSE_HEADERS: [(&str, &str); 2] =
+    [("cache-control", "no-store"), ("x-content-type-options", "nosniff")];
 
 /// The schema, name, type and description of each field that the gateway adds to a node's answers.
 const ADDED_FIELDS: [(&str, &str, Type, &str); 3] = [

@@ -66,6 +66,9 @@ pub(crate) struct WriteResult {
     /// The intent that applied the operations, if their keys are on several shards.
     #[serde(skip_serializing_if = "Option::is_none")]
     intent: Option<Digest>,
+    /// For the put of a private value, what the chain holds: `sha256:` and a salted hash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hash: Option<String>,
 }
 
 /// A problem, with what is known about the transaction.
@@ -217,7 +220,7 @@ fn conflict(code: &'static str, detail: String) -> Problem {
     Problem::new((code, StatusCode::CONFLICT, title, RETRY_HINT), detail).with_retry_after(RETRY_MS)
 }
 
-fn refused(code: &'static str, detail: String) -> Problem {
+pub(crate) fn refused(code: &'static str, detail: String) -> Problem {
     if TEMPORARY.map(Detail::code).contains(&code) {
         return conflict(code, detail);
     }

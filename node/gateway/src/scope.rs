@@ -1,13 +1,18 @@
-//! Checks a namespace against those that a caller was given.
+//! Checks a request against the namespaces and the scopes that its caller was given.
+
+use std::time::{Duration, Instant};
 
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
-use quipu_ledger::operation::Namespace;
+use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Policy;
 use quipu_node::api::http::shared::Problem;
 
 use crate::auth::Caller;
 use crate::config::Access;
 use crate::member::Member;
+
+/// How long puts of hashes rely on a namespace not being private. They are common, so they cannot each read its rules.
+const MAX_RULES_AGE: Duration = Duration::from_secs(10);
 
 /// Fails with 403 unless the caller has `access` to `namespace`, or to the namespace whose companion it is.
 ///
@@ -31,6 +36,31 @@ pub(crate) async fn require(
         return Ok(());
     }
     direct
+}
+
+/// Fails with 403 if a caller without the private scope changes the records of a private namespace. It could otherwise
+/// have values encrypted to its own key, add readers, or erase a value. The namespace's rules refuse all other changes.
+pub(crate) async fn protect_private_records(
+    member: &Member,
+    caller: &Caller,
+    received_at: Instant,
+    operations: &[Operation],
+) -> Result<(), Problem> {
+    for operation in operations.iter().filter(|operation| operation.writes()) {
+        let (namespace, key) = (operation.namespace(), operation.key());
+        let is_private = |max_age| member.is_private(namespace, received_at, max_age);
+        let is_protected = match operation {
+            // A recipient gives access to all later values, so this case trusts no node.
+            Operation::Put { value, .. } if key.starts_with(b".reader/") && value.starts_with(b"age1") => true,
+            _ if key.starts_with(b".reader/") || key.starts_with(b".access/") => is_private(Duration::ZERO).await?,
+            Operation::Put { value, .. } if value.starts_with(b"sha256:") => is_private(MAX_RULES_AGE).await?,
+            _ => false,
+        };
+        if is_protected {
+            caller.require_private(Access::Write, namespace.as_str())?;
+        }
+    }
+    Ok(())
 }
 
 /// The namespace and the policy that would make `namespace` a companion.

@@ -10,6 +10,8 @@ use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::http::{Method, Uri};
+use axum::middleware::map_response;
+use axum::response::Response;
 use axum::routing::{get, post, put};
 use futures_util::future::join_all;
 use quipu_crypto::id::NetworkId;
@@ -26,6 +28,7 @@ use crate::auth::Authenticator;
 use crate::config::{ConfigError, ConfigFile};
 use crate::delivery::Deliveries;
 use crate::planner::Connect;
+use crate::private::{self, PrivateValues};
 use crate::state::{Gateway, GatewayState};
 use crate::write::routes;
 use crate::{health, openapi, reads};
@@ -112,6 +115,18 @@ impl Server {
     /// # Errors
     /// [`StartError`].
     pub async fn start(settings: Settings, config: ConfigFile) -> Result<Self, StartError> {
+        Self::start_with(settings, config, None).await
+    }
+
+    /// Like [`Self::start`], and also serves private values if `private` is given.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub async fn start_with(
+        settings: Settings,
+        config: ConfigFile,
+        private: Option<PrivateValues>,
+    ) -> Result<Self, StartError> {
         if !settings.listen.ip().to_canonical().is_loopback() && settings.tls.is_none() && !settings.allow_plain_http {
             return Err(StartError::NeedsTls(settings.listen));
         }
@@ -138,6 +153,7 @@ impl Server {
             auth,
             deliveries,
             upstreams,
+            private,
             stopping,
             readiness: health::Readiness::default(),
             members: parking_lot::Mutex::default(),
@@ -218,7 +234,12 @@ fn notify(state: NotifyState<'_>) {
 }
 
 fn router(gateway: &Gateway) -> Router {
+    let private = get(private::read::get)
+        .put(routes::put_private)
+        .delete(routes::erase_private);
+    let no_store = map_response(async |response: Response| (reads::RESPONSE_HEADERS, response));
     reads::routes()
+        .route("/v1/private/{namespace}/{*key}", private.route_layer(no_store))
         .route("/v1/apply", post(routes::apply))
         .route("/v1/payments", post(routes::pay))
         .route("/v1/state/{namespace}/{*key}", put(routes::put))

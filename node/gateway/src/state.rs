@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use quipu_node::api::http::shared::{Listener, MemoryReservation, Problem};
 use tokio::sync::{OnceCell, Semaphore, watch};
@@ -16,8 +17,9 @@ use crate::config::{AGENT_PREFIX, FileVersion, file_version};
 use crate::delivery::Deliveries;
 use crate::health::Readiness;
 use crate::member::Member;
+use crate::private::PrivateValues;
 use crate::reads::Upstreams;
-use crate::reply::SIGNER_UNAVAILABLE;
+use crate::reply::{self, SIGNER_UNAVAILABLE};
 use crate::server::Settings;
 
 #[derive(Clone)]
@@ -29,8 +31,9 @@ pub(crate) struct GatewayState {
     pub(crate) auth: Authenticator,
     pub(crate) deliveries: Deliveries,
     pub(crate) upstreams: Upstreams,
+    pub(crate) private: Option<PrivateValues>,
     pub(crate) readiness: Readiness,
-    /// One permit for each write in progress. A write can outlive its connection, so that limit does not bound them.
+    /// One permit for each write or private read. These can outlive their connections, so that limit does not bound them.
     pub(crate) writes: Arc<Semaphore>,
     pub(crate) stopping: watch::Receiver<bool>,
     /// By the name of the key in the configuration.
@@ -55,6 +58,17 @@ impl Deref for Gateway {
 }
 
 impl Gateway {
+    /// Runs `request` in a task of its own, so that a disconnect does not leave an intent's keys locked.
+    pub(crate) async fn detach<T: Send + 'static>(
+        &self,
+        request: impl Future<Output = Result<T, Problem>> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let permit = Arc::clone(&self.writes).try_acquire_owned();
+        let permit = permit.map_err(|_| reply::unavailable("the gateway has too many writes in progress"))?;
+        let task = tokio::spawn(request.inspect(move |_| drop(permit)));
+        task.await.map_err(|_| reply::unknown("the request was interrupted"))?
+    }
+
     /// The member that signs for `caller`. The cause of a failure names local files, so only the log has it.
     pub(crate) async fn member(&self, caller: &Caller, received_at: Instant) -> Result<Arc<Member>, Problem> {
         let key = caller.key();

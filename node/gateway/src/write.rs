@@ -1,12 +1,12 @@
 //! The path of a write: read its body, parse it, check its scope, plan it, and hand it to `delivery`.
 
 mod certified;
+mod private;
 mod request;
 pub(crate) mod routes;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, HttpBody as _};
@@ -28,11 +28,12 @@ use quipu_node::api::http::shared::{
 use self::request::Envelope;
 use crate::auth::Caller;
 use crate::config::Access;
-use crate::delivery::{fingerprint, payment_id};
+use crate::delivery::{Amend, Fingerprint, fingerprint, payment_id};
 use crate::member::Member;
 use crate::planner::{Draft, PlanOptions, Planned};
+use crate::reply::Reply;
+use crate::scope;
 use crate::state::Gateway;
-use crate::{reply, scope};
 
 /// How long the gateway discards the body of a refused request.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,6 +41,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_PLANS: usize = 3;
 
 /// What is to be signed.
+#[derive(Default)]
 pub(crate) struct Write {
     pub(crate) operations: Vec<Operation>,
     pub(crate) memo: Vec<u8>,
@@ -54,7 +56,6 @@ pub(crate) struct WriteRequest {
     gateway: Gateway,
     caller: Caller,
     params: Params,
-    format: BodyFormat,
     body: Vec<u8>,
     /// When the body was complete.
     received_at: Instant,
@@ -64,7 +65,7 @@ pub(crate) struct WriteRequest {
 }
 
 /// How a route reads its request.
-type Decode = fn(&WriteRequest) -> Result<Envelope<'_>, Problem>;
+type Decode = fn(&WriteRequest, BodyFormat) -> Result<Envelope<'_>, Problem>;
 
 impl FromRequest<Gateway> for WriteRequest {
     type Rejection = Problem;
@@ -79,14 +80,11 @@ impl FromRequest<Gateway> for WriteRequest {
         let body = receive(&parts, body, gateway.settings.max_body_bytes, &mut memory).await?;
         let mut params = Params::from_request_parts(&mut parts, gateway).await?;
         let wait = params.take_choice("wait", &[("committed", false), ("certified", true)])?;
-        params.reject_unknown()?;
-        let format = body_format(&parts.headers)?;
         Ok(Self {
             gateway: gateway.clone(),
             parts,
             caller,
             params,
-            format,
             body,
             received_at: Instant::now(),
             must_certify: wait.unwrap_or(false),
@@ -115,28 +113,23 @@ async fn refuse_unread(parts: &Parts, body: Body, problem: Problem) -> Problem {
 }
 
 impl WriteRequest {
-    /// Executes the write in a task of its own, so that a disconnect does not leave an intent's keys locked.
     async fn run(self, decode: Decode) -> Result<Response, Problem> {
-        let permit = Arc::clone(&self.gateway.writes).try_acquire_owned();
-        let permit = permit.map_err(|_| reply::unavailable("the gateway has too many writes in progress"))?;
-        let task = tokio::spawn(async move {
-            let _permit = permit;
-            // Boxed here, because Tokio copies a task's future several times.
-            Box::pin(self.execute(decode)).await
-        });
-        task.await.map_err(|_| reply::unknown("the write was interrupted"))?
+        let gateway = self.gateway.clone();
+        // Boxed here, because Tokio copies a task's future several times.
+        gateway
+            .detach(async move { Box::pin(self.execute(decode)).await })
+            .await
     }
 
     async fn execute(&self, decode: Decode) -> Result<Response, Problem> {
-        let (envelope, caller, headers) = (decode(self)?, &self.caller, &self.parts.headers);
+        self.params.reject_unknown()?;
+        let format = body_format(&self.parts.headers)?;
+        let (envelope, caller, headers) = (decode(self, format)?, &self.caller, &self.parts.headers);
         let memo = envelope.memo.unwrap_or_default().into_bytes();
         if memo.len() > MAX_MEMO_BYTES {
             return Err(Problem::invalid(format!("`memo` has more than {MAX_MEMO_BYTES} bytes")));
         }
         let member = self.gateway.member(caller, self.received_at).await?;
-        if self.must_certify && !member.ledgers.first().genesis.membership().parameters.certificates {
-            return Err(Problem::invalid("wait=certified needs a network with certificates"));
-        }
         let draft = member
             .planner
             .parse(envelope.source, &envelope.namespace)
@@ -146,24 +139,49 @@ impl WriteRequest {
         for namespace in &namespaces {
             scope::require(&member, caller, Access::Write, namespace).await?;
         }
-        let request = fingerprint(self.parts.uri.path(), self.format == BodyFormat::Json, &self.body);
-        let mut retries = 1..MAX_PLANS;
-        let (mut reply, is_replay) = loop {
+        let request = fingerprint(self.parts.uri.path(), format == BodyFormat::Json, &self.body);
+        let default_id = |index| payment_id(caller.id(), headers, index);
+        let plan = || {
             let options = PlanOptions {
                 owned: Vec::new(),
                 owner: envelope.owner.clone(),
-                default_id: &|index| payment_id(caller.id(), headers, index),
+                default_id: &default_id,
                 has_memo: !memo.is_empty(),
             };
-            // Pinned here, so that the futures below hold a reference to it instead of a copy each.
-            let plan = pin!(plan(&member, &*draft, &namespaces, options, memo.clone()));
-            let delivery = (self.gateway.deliveries).run(caller.id(), headers, request, &member.ledgers, plan);
-            let (reply, is_replay) = delivery.await;
-            member.record_write(&namespaces, reply.status == StatusCode::OK);
-            if !reply.needs_new_plan() || retries.next().is_none() {
-                break (reply, is_replay);
-            }
+            plan(&member, self, &*draft, &namespaces, options, memo.clone())
         };
+        let (reply, is_replay) = self
+            .deliver(&member, &namespaces, request, |reply, _| reply, plan)
+            .await?;
+        self.respond(&member, reply, is_replay).await
+    }
+
+    /// Returns the reply, and whether it is that of an earlier request. `plan` relies on the layouts of `namespaces`.
+    async fn deliver<F: Future<Output = Result<Write, Problem>>>(
+        &self,
+        member: &Member,
+        namespaces: &BTreeSet<Namespace>,
+        request: Fingerprint,
+        amend: Amend,
+        plan: impl Fn() -> F,
+    ) -> Result<(Reply, bool), Problem> {
+        if self.must_certify && !member.ledgers.first().genesis.membership().parameters.certificates {
+            return Err(Problem::invalid("wait=certified needs a network with certificates"));
+        }
+        let (caller, headers, mut retries) = (self.caller.id(), &self.parts.headers, 1..MAX_PLANS);
+        loop {
+            // Pinned here, so that the futures below hold a reference to it instead of a copy each.
+            let plan = pin!(plan());
+            let delivery = (self.gateway.deliveries).run(caller, headers, request, amend, &member.ledgers, plan);
+            let (reply, is_replay) = delivery.await;
+            member.record_write(namespaces, reply.status == StatusCode::OK);
+            if !reply.needs_new_plan() || retries.next().is_none() {
+                return Ok((reply, is_replay));
+            }
+        }
+    }
+
+    async fn respond(&self, member: &Member, mut reply: Reply, is_replay: bool) -> Result<Response, Problem> {
         if self.must_certify {
             reply = Box::pin(certified::verify(&member.ledgers, reply)).await?;
         }
@@ -179,6 +197,7 @@ impl WriteRequest {
 
 async fn plan(
     member: &Member,
+    request: &WriteRequest,
     draft: &dyn Draft,
     namespaces: &BTreeSet<Namespace>,
     mut options: PlanOptions<'_>,
@@ -198,6 +217,7 @@ async fn plan(
         }
     }
     let Planned { operations, origins } = draft.plan(options).await?;
+    scope::protect_private_records(member, &request.caller, request.received_at, &operations).await?;
     let bytes = codec::encode(&operations).len();
     if bytes > MAX_TRANSACTION_BYTES {
         let text = format!("the operations have {bytes} bytes, and a transaction at most {MAX_TRANSACTION_BYTES}");

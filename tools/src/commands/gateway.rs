@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand, value_parser};
-use quipu_gateway::{ConfigFile, LogWriter, Server, Settings, StartError};
+use quipu_client::private::Location;
+use quipu_gateway::{ConfigFile, LogWriter, PrivateValues, Server, Settings, StartError};
 use quipu_genesis::Genesis;
 use quipu_node::config::http::Tls;
 use serde::Serialize;
 use tokio::runtime::{Builder, Runtime};
 
+use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, path_parser};
 use crate::commands::devnet::shards::{http_urls, shard_dirs};
 use crate::error::CliError;
@@ -49,7 +51,7 @@ pub(crate) struct Gateway {
     /// How long an idempotency key is kept.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = read_retention)]
     retention: Duration,
-    /// The largest request body, from 1024 to 4194304 bytes.
+    /// The largest request body and private value, from 1024 to 4194304 bytes.
     #[arg(long, value_name = "N", default_value_t = 1 << 20)]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1 << 10..=1 << 22))]
     max_body_bytes: usize,
@@ -59,6 +61,14 @@ pub(crate) struct Gateway {
     /// On a development network, the key file or agent:KEY that the generated token signs with [default: client.key].
     #[arg(long, value_name = "FILE", value_parser = path_parser(), env = "QUIPU_KEY", hide_env_values = true)]
     key: Option<PathBuf>,
+    /// Serve private values from this vault: an existing directory, or s3://BUCKET/PREFIX.
+    #[arg(long, value_name = "VAULT", requires = "identity_file")]
+    vault: Option<String>,
+    /// The organisation's age key file, from `quipu private init`.
+    #[arg(long = "identity", value_name = "FILE", requires = "vault")]
+    identity_file: Option<PathBuf>,
+    #[command(flatten)]
+    s3: S3Args,
 }
 
 #[derive(Debug, Subcommand)]
@@ -102,6 +112,14 @@ impl Gateway {
             .map(|_| dir.join("token").display().to_string());
         let config = self.config.map_or_else(|| ConfigFile::in_dir(&dir), ConfigFile::at);
         let tls = self.tls_certificate.zip(self.tls_key);
+        let private = match self.vault.zip(self.identity_file) {
+            // With a mistyped path, erasures would succeed and delete nothing.
+            Some((place, _)) if matches!(Location::parse(&place), Ok(Location::Directory(dir)) if !dir.is_dir()) => {
+                return Err(CliError::usage("--vault is not a directory").hint("correct the path, or create it"));
+            }
+            Some((place, file)) => Some(PrivateValues::new(self.s3.vault(&place)?, file).map_err(CliError::usage)?),
+            None => None,
+        };
         let settings = Settings {
             dir,
             network: genesis.network_id(),
@@ -118,7 +136,7 @@ impl Gateway {
         start_logging(output);
         let runtime = runtime().map_err(|error| CliError::general("system", error))?;
         let result = runtime.block_on(async {
-            let server = Server::start(settings, config).await?;
+            let server = Server::start_with(settings, config, private).await?;
             let started = Started {
                 url: server.url(),
                 token_file,

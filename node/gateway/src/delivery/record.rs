@@ -11,8 +11,8 @@ const MAX_RECORD_BYTES: usize = 4 << 20;
 /// A key without an outcome is kept at least this long, because its caller has been told to repeat the request.
 const MIN_UNSETTLED_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
-/// The hash of a request's route and body.
-pub(super) type Fingerprint = [u8; 32];
+/// The hash of a request's route and body. It never covers a private value.
+pub(crate) type Fingerprint = [u8; 32];
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {

@@ -1,5 +1,6 @@
 //! The bodies of the write routes. The short routes become one operation, so a single parser checks all operations.
 
+use quipu_client::private::{MAX_READERS, Zeroizing};
 use quipu_ledger::operation::Namespace;
 use quipu_node::api::http::shared::{BodyFormat, Problem};
 use quipu_node::api::http::view::Text;
@@ -100,6 +101,17 @@ pub(super) struct PutRequest {
     owner: Option<String>,
 }
 
+/// A new version of a private value.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"value": "12.50 EUR"})))]
+pub(super) struct PrivatePutRequest {
+    value: Text,
+    /// Organisations to add to the owner and the key's earlier readers.
+    #[serde(default)]
+    readers: Vec<String>,
+}
+
 /// A transfer.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -159,6 +171,31 @@ impl PutRequest {
     }
 }
 
+impl PrivatePutRequest {
+    /// Returns the value, and the readers of the body and of the `query`. No error quotes the body, as serde's do.
+    pub(super) fn decode(
+        format: BodyFormat,
+        body: Vec<u8>,
+        query: Option<&str>,
+    ) -> Result<(Zeroizing<Vec<u8>>, Vec<String>), Problem> {
+        let expected = "the body must be a JSON object with `value` (a string or {\"hex\": \"00ff\"}), and optionally \
+            `readers` (a list of strings)";
+        let (value, mut readers) = match format {
+            BodyFormat::Bytes => (Some(body), Vec::new()),
+            BodyFormat::Json => match object(&Zeroizing::new(body)).map(|put: Self| (put.value, put.readers)) {
+                Ok((Text::Text(text), readers)) => (Some(text.into()), readers),
+                Ok((Text::Hex { hex }, readers)) => (hex::decode(hex).ok(), readers),
+                _ => (None, Vec::new()),
+            },
+        };
+        readers.extend(query.unwrap_or_default().split_terminator(',').map(str::to_owned));
+        if readers.len() > MAX_READERS {
+            return Err(Problem::invalid(format!("a value has at most {MAX_READERS} readers")));
+        }
+        Ok((value.ok_or_else(|| Problem::invalid(expected))?.into(), readers))
+    }
+}
+
 impl PaymentRequest {
     pub(super) fn decode(body: &[u8]) -> Result<Envelope<'_>, Problem> {
         let payment: Self = object(body)?;
@@ -201,6 +238,20 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn no_error_quotes_a_private_body(
+            secret in "[1-9][0-9]{10}",
+            shape in prop::sample::select(&[
+                r#"{"value": @}"#, r#"{"@": 1}"#, r#"{"value": "", "readers": "@"}"#, r#"{"value": {"hex": "@"}}"#,
+                r#"{"value": "@""#, r#"["@"]"#,
+            ][..]),
+        ) {
+            let decode = |shape: &str| PrivatePutRequest::decode(BodyFormat::Json, shape.replace('@', &secret).into(), None);
+            let (value, problem) = (decode(r#"{"value": "@"}"#).unwrap().0, decode(shape).unwrap_err());
+            prop_assert_eq!((value.as_slice(), problem.status()), (secret.as_bytes(), 400));
+            prop_assert!(!json!(problem).to_string().contains(&secret));
+        }
+
         #[test]
         fn a_damaged_body_is_read_or_gets_a_short_400(at in 0..40_usize, junk in "(?s).{0,4}|[a-z]{2000}") {
             for valid in [r#"{"operations": []}"#, r#"{"value": "v"}"#, r#"{"asset": "A", "to": "b", "amount": "1"}"#] {

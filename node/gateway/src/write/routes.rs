@@ -6,7 +6,8 @@ use quipu_node::api::http::shared::{BodyFormat, Problem, WRONG_MEDIA_TYPE};
 use utoipa::IntoParams;
 
 use super::WriteRequest;
-use super::request::{ApplyRequest, PaymentRequest, PutRequest};
+use super::request::{ApplyRequest, PaymentRequest, PrivatePutRequest, PutRequest};
+use crate::private::KeyPath;
 use crate::reply::WriteResult;
 
 #[derive(IntoParams)]
@@ -38,7 +39,9 @@ struct Wait {
     ),
 )]
 pub(crate) async fn apply(request: WriteRequest) -> Result<Response, Problem> {
-    request.run(|request| ApplyRequest::decode(json_body(request)?)).await
+    request
+        .run(|request, format| ApplyRequest::decode(json_body(request, format)?))
+        .await
 }
 
 /// Set the value of a key
@@ -57,11 +60,9 @@ pub(crate) async fn apply(request: WriteRequest) -> Result<Response, Problem> {
 )]
 pub(crate) async fn put(request: WriteRequest) -> Result<Response, Problem> {
     request
-        .run(
-            |WriteRequest {
-                 params, format, body, ..
-             }| PutRequest::decode(params.namespace(2)?, params.segment(3, "key")?, *format, body),
-        )
+        .run(|WriteRequest { params, body, .. }, format| {
+            PutRequest::decode(params.namespace(2)?, params.segment(3, "key")?, format, body)
+        })
         .await
 }
 
@@ -76,11 +77,46 @@ pub(crate) async fn put(request: WriteRequest) -> Result<Response, Problem> {
     ),
 )]
 pub(crate) async fn pay(request: WriteRequest) -> Result<Response, Problem> {
-    request.run(|request| PaymentRequest::decode(json_body(request)?)).await
+    request
+        .run(|request, format| PaymentRequest::decode(json_body(request, format)?))
+        .await
 }
 
-fn json_body(request: &WriteRequest) -> Result<&[u8], Problem> {
-    match request.format {
+/// Store a private value
+#[utoipa::path(
+    put, path = "/v1/private/{namespace}/{key}", operation_id = "put_private_value", tag = "private",
+    params(
+        KeyPath, Idempotency, Wait,
+        ("readers" = Option<String>, Query, description = "Organisations to add as readers, separated by commas"),
+    ),
+    request_body(content((PrivatePutRequest = "application/json"), (Vec<u8> = "application/octet-stream"))),
+    responses(
+        (status = 200, description = "The value is in the vault, and its hash in the chain", body = WriteResult),
+        (status = 410, description = "The key has been erased"),
+        (status = 422, description = "A reader has no recipient, or the Idempotency-Key has another request"),
+        (status = 502, description = "A vault file or a record is damaged"),
+    ),
+)]
+pub(crate) async fn put_private(request: WriteRequest) -> Result<Response, Problem> {
+    request.gateway.clone().detach(Box::pin(request.put_private())).await
+}
+
+/// Erase all versions of a private value
+#[utoipa::path(
+    delete, path = "/v1/private/{namespace}/{key}", operation_id = "erase_private_value", tag = "private",
+    params(KeyPath, Idempotency, Wait),
+    responses(
+        (status = 200, description = "The key is erased, and this vault has none of its files", body = WriteResult),
+        (status = 422, description = "The ledger refuses the erasure, or the Idempotency-Key has another request"),
+        (status = 502, description = "A vault file or a record is damaged"),
+    ),
+)]
+pub(crate) async fn erase_private(request: WriteRequest) -> Result<Response, Problem> {
+    request.gateway.clone().detach(Box::pin(request.erase_private())).await
+}
+
+fn json_body(request: &WriteRequest, format: BodyFormat) -> Result<&[u8], Problem> {
+    match format {
         BodyFormat::Json => Ok(&request.body),
         BodyFormat::Bytes => Err(Problem::new(WRONG_MEDIA_TYPE, "this route takes only application/json")),
     }

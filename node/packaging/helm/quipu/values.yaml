@@ -71,6 +71,7 @@ node:
 gateway:
   enabled: false
   # The Secret with the member keys, and the files that [reads] names. Its entries appear in /etc/quipu/keys.
+  # For private values, add the identity to it, and pass --identity and --vault in extraArgs.
   keySecret: ""
   # The text of gateway.toml, with token hashes or an OIDC issuer. For reads it also needs [reads], with the URL of
   # an HTTP API such as that of node.http. Restart the pod after a change to [reads]; other changes need no restart.

@@ -33,6 +33,10 @@ pub(crate) enum TokenCommand {
         /// What the caller may do. Write access includes reading.
         #[arg(long, value_parser = PossibleValuesParser::new(["read", "write"]).map(|text| read_access(&text)))]
         access: Access,
+        /// What the caller may do with private values. Write access includes reading and erasing [default: nothing].
+        #[arg(long, value_name = "ACCESS")]
+        #[arg(value_parser = PossibleValuesParser::new(["read", "write"]).map(|text| read_access(&text)))]
+        private: Option<Access>,
         /// The caller's rate limit, or 0 for none [default: 100000].
         #[arg(long, value_name = "N")]
         requests_per_second: Option<u32>,
@@ -95,10 +99,12 @@ impl TokenCommand {
                 key,
                 namespace,
                 access,
+                private,
                 requests_per_second,
             } => {
                 let file = location.file();
                 let mut grant = Grant::new(key_setting(&key, &file)?, namespace, access);
+                grant.private = private;
                 grant.requests_per_second = requests_per_second;
                 let token = file.add_token(&name, grant.clone())?;
                 let effect = format!("added {name} to {}", file.path().display());
@@ -135,7 +141,9 @@ fn list(entries: &[(String, Grant)], output: Output) -> Result<(), CliError> {
     let (mut text, mut tokens) = (table(&["NAME", "ACCESS", "NAMESPACES", "KEY"]), Vec::new());
     for (name, grant) in entries {
         let key = grant.key.escape_debug().to_string();
-        text.add_row([name, &grant.access.to_string(), &grant.namespaces.join(","), &key]);
+        let private = grant.private.map(|access| format!(",private:{access}"));
+        let access = format!("{}{}", grant.access, private.unwrap_or_default());
+        text.add_row([name, &access, &grant.namespaces.join(","), &key]);
         tokens.push(TokenView {
             name,
             grant: Some(grant),

@@ -143,7 +143,7 @@ fn routes(api: &Api) -> BTreeSet<String> {
     let reads = paths.filter(|(path, item)| path.starts_with("/v1/") && item.get("get").is_some());
     reads
         .map(|(path, _)| path.clone())
-        .filter(|path| path != "/v1/rules/try")
+        .filter(|path| path != "/v1/rules/try" && !path.starts_with("/v1/private/"))
         .collect()
 }
 

@@ -32,6 +32,15 @@ fn unsafe_or_unusable_settings_are_refused() {
             "no certificate",
         ),
         ("--listen 7300", "HOST:PORT"),
+        ("--listen 127.0.0.1:0 --key missing.key --vault vault", "--identity"),
+        (
+            "--listen 127.0.0.1:0 --key missing.key --vault . --identity client.key",
+            "client.key",
+        ),
+        (
+            "--listen 127.0.0.1:0 --vault typo --identity client.key",
+            "not a directory",
+        ),
         ("--retention 0s", "at least 1s"),
     ] {
         let output = network.run(&format!("gateway --dir gateway {options}")).expect(2);

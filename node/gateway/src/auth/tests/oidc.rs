@@ -135,6 +135,24 @@ async fn only_a_signature_by_a_signing_key_of_the_issuer_counts() {
 }
 
 #[tokio::test]
+async fn only_the_matching_entry_gives_the_private_scope() {
+    let Some(issuer) = Issuer::start() else { return };
+    let (keys, tokens) = issuer.sign(&json!([{"claims": {"scope": "prices"}}, {"claims": {"private": "write"}}]));
+    issuer.serve("/keys", &json!({"keys": keys}));
+    let auth = issuer.gateway(
+        "[[oidc.callers]]\nclaims = { scope = 'prices' }\nkey = '/k'\nnamespaces = ['usd']\naccess = 'write'\n\
+         private = 'read'",
+    );
+    for (token, may_read) in tokens.iter().zip([true, false]) {
+        check_online(&auth, token, "200").await;
+        let caller = caller(&auth, token).await;
+        assert_eq!(caller.require_private(Access::Read, "usd").is_ok(), may_read);
+        assert!(caller.require_private(Access::Read, "eur").is_err());
+        assert!(caller.require_private(Access::Write, "usd").is_err());
+    }
+}
+
+#[tokio::test]
 async fn claims_are_validated_and_select_the_first_matching_caller() {
     let Some(issuer) = Issuer::start() else { return };
     let (now, url) = (get_current_timestamp(), &issuer.server.endpoint);

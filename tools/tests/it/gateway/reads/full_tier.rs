@@ -7,6 +7,7 @@ use quipu_testkit::ScriptedServer;
 use rustix::process::Signal;
 
 use super::{Api, apply, populated, put, start};
+use crate::gateway::private;
 use crate::gateway::{Gateway, two_shards};
 use crate::run::network::{Network, signal};
 use crate::run::{said, text};
@@ -29,7 +30,7 @@ include-path-regex = "^/v1/(assets|instructions)/"
 "path.id" = "first"
 "#;
 
-/// `names` continues the section `[parameters]`.
+/// `names` continues the section `[parameters]`. Further options may follow the `phases`.
 fn fuzz(api: &Api, names: &str, phases: &str) {
     let folder = tempfile::tempdir().unwrap();
     // Requests must not wait for transactions that do not exist, and a stream does not end.
@@ -55,11 +56,35 @@ fn fuzz(api: &Api, names: &str, phases: &str) {
     assert!(output.status.success() && report.contains(" passed"));
 }
 
+fn has_schemathesis() -> bool {
+    let probe = Command::new("python3").args(["-c", "import schemathesis"]).output();
+    probe.is_ok_and(|output| output.status.success())
+}
+
+#[test]
+#[ignore = "sends hundreds of requests"]
+fn schemathesis_finds_no_server_error_in_the_private_routes() {
+    if !has_schemathesis() {
+        return quipu_testkit::skip("no Python with schemathesis");
+    }
+    let (_network, gateway) = private::start();
+    let (api, phases) = (Api::of(&gateway), "examples,coverage,fuzzing --include-tag private");
+    let namespace = "'path.namespace' = 'deals'";
+    // An erasure is final, so the run with a fixed key has none.
+    fuzz(
+        &api,
+        &format!("{namespace}\n'path.key' = 'k'"),
+        &format!("{phases} --exclude-method DELETE"),
+    );
+    fuzz(&api, namespace, phases);
+    fuzz(&api, "", phases);
+    assert!(gateway.log().contains("private read caller"));
+}
+
 #[test]
 #[ignore = "takes minutes"]
 fn schemathesis_finds_no_server_error() {
-    let probe = Command::new("python3").args(["-c", "import schemathesis"]).output();
-    if !probe.is_ok_and(|output| output.status.success()) {
+    if !has_schemathesis() {
         return quipu_testkit::skip("no Python with schemathesis");
     }
     let (network, gateway, _) = populated();

@@ -1,0 +1,79 @@
+//! `GET /v1/private/{namespace}/{key}`.
+
+use std::time::Instant;
+
+use axum::extract::State;
+use axum::http::Uri;
+use axum::response::Response;
+use quipu_client::private::PrivateValue;
+use quipu_client::protocol::Entry;
+use quipu_node::api::http::shared::{MemoryReservation, Params, Problem};
+use quipu_node::api::http::view::EntryView;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::{KeyPath, PrivateRequest};
+use crate::audit;
+use crate::auth::Caller;
+use crate::config::Access;
+use crate::state::Gateway;
+
+/// A decrypted value that matches its hash in the chain.
+#[derive(Serialize, ToSchema)]
+struct PrivateValueView {
+    #[serde(flatten)]
+    entry: EntryView,
+    /// What the chain holds: `sha256:` and a salted hash.
+    hash: String,
+    owner: String,
+    /// The organisations that may read the key now, with its owner.
+    readers: Vec<String>,
+}
+
+/// Read a private value
+#[utoipa::path(
+    get, path = "/v1/private/{namespace}/{key}", operation_id = "get_private_value", tag = "private",
+    params(KeyPath, ("at" = Option<u64>, Query, description = "Read the value as it was after this block")),
+    responses(
+        (status = 200, description = "The value",
+            content((PrivateValueView = "application/json"), (Vec<u8> = "application/octet-stream"))),
+        (status = 410, description = "The key has been erased"),
+        (status = 413, description = "The value exceeds the gateway's limit for a body"),
+        (status = 502, description = "A vault file or a record is damaged"),
+    ),
+)]
+pub(crate) async fn get(
+    State(gateway): State<Gateway>,
+    caller: Caller,
+    memory: MemoryReservation,
+    params: Params,
+    uri: Uri,
+) -> Result<Response, Problem> {
+    // A disconnect cannot stop a read of the vault, so it must not release that read's permit either.
+    let tasks = gateway.clone();
+    let respond = async move {
+        let (is_raw, result) = (params.raw, Box::pin(read(&gateway, &caller, params)).await);
+        audit::private_read(caller.id(), uri.path(), result.as_ref().map(|(_, found)| found.version));
+        let (KeyPath { namespace, key }, found) = result?;
+        let (key, value, version) = (key.into_bytes(), found.value().to_vec(), found.version);
+        if is_raw {
+            return memory.raw(value, [("quipu-version", version.to_string())]);
+        }
+        memory.json(&PrivateValueView {
+            entry: EntryView::new(namespace.as_str(), &Entry { key, value, version }),
+            hash: found.hash,
+            owner: found.access.owner,
+            readers: found.access.readers,
+        })
+    };
+    tasks.detach(respond).await
+}
+
+async fn read(gateway: &Gateway, caller: &Caller, mut params: Params) -> Result<(KeyPath, PrivateValue), Problem> {
+    let at = params.take_parsed("at")?;
+    params.reject_unknown()?;
+    let request = PrivateRequest::open(gateway, caller, Access::Read, &params, Instant::now()).await?;
+    let get = (request.values).get(&request.vault, &request.identity, &request.path.key, at);
+    let found = request.call(get).await?;
+    Ok((request.path, found))
+}

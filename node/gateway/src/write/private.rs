@@ -1,0 +1,138 @@
+//! Puts and erasures of private values.
+//!
+//! The store of idempotency keys outlives an erasure, so it must not allow a guessed value to be confirmed. A put's
+//! fingerprint therefore leaves the value out. Its stored reply has the salted hash that the chain has too, and a
+//! repeat is compared with the vault's file for that hash.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use parking_lot::Mutex;
+use quipu_client::private::PrivateError;
+use quipu_ledger::codec;
+use quipu_ledger::operation::{Condition, Operation};
+use quipu_node::api::http::shared::{Problem, body_format};
+use serde_json::{Map, Value};
+
+use super::request::PrivatePutRequest;
+use super::{Write, WriteRequest};
+use crate::config::Access;
+use crate::delivery::{KEY_REUSED, fingerprint};
+use crate::private::PrivateRequest;
+use crate::reply::Reply;
+
+impl WriteRequest {
+    async fn open_private(&self) -> Result<PrivateRequest<'_>, Problem> {
+        self.params.reject_unknown()?;
+        PrivateRequest::open(
+            &self.gateway,
+            &self.caller,
+            Access::Write,
+            &self.params,
+            self.received_at,
+        )
+        .await
+    }
+
+    pub(super) async fn put_private(mut self) -> Result<Response, Problem> {
+        let readers = self.params.take_parsed::<String>("readers")?;
+        let body = std::mem::take(&mut self.body);
+        let request = self.open_private().await?;
+        let format = body_format(&self.parts.headers)?;
+        let (value, readers) = PrivatePutRequest::decode(format, body, readers.as_deref())?;
+        let (values, vault, identity, key) = (&request.values, &request.vault, &request.identity, &request.path.key);
+        // A new plan follows a verified failure. That attempt's files may be for a replaced recipient, or of a key that
+        // another organisation has taken, so that this one could never erase them.
+        let last_hash = Mutex::new(None::<String>);
+        let discard = || async {
+            let Some(hash) = last_hash.lock().take() else {
+                return Ok(());
+            };
+            request.call(values.discard_put(vault, key, &hash)).await
+        };
+        let plan = || async {
+            discard().await?;
+            let put = values.prepare_put(vault, identity, key, &value, &readers);
+            let put = request.call(put).await?;
+            *last_hash.lock() = Some(put.hash);
+            Ok(write(put.operations))
+        };
+        let public = fingerprint(self.parts.uri.path(), true, &codec::encode(&readers));
+        let (reply, is_replay) = self
+            .deliver(&request.member, &[].into(), public, with_hash, plan)
+            .await?;
+        if reply.needs_new_plan() {
+            discard().await?;
+        }
+        if is_replay && let Some(Value::String(hash)) = fields(&reply).get("hash") {
+            let is_same = request.call(async {
+                match values.finish_put(vault, key).await {
+                    Err(PrivateError::Erased(_)) => return Ok(true),
+                    checked => checked?,
+                }
+                Ok(values.open_version(vault, identity, key, hash).await? == value)
+            });
+            if !is_same.await? {
+                return Err(Problem::new(KEY_REUSED, "the key was first used with another value"));
+            }
+        }
+        self.respond(&request.member, reply, is_replay).await
+    }
+
+    pub(super) async fn erase_private(self) -> Result<Response, Problem> {
+        let request = self.open_private().await?;
+        let (values, path) = (&request.values, &request.path);
+        let plan = || {
+            request.call(async {
+                let mut operations = values.prepare_erase(&path.key).await?;
+                // Another organisation's files may be in another vault, so a 200 would be false.
+                values.check_identity(&request.identity).await?;
+                // This gives the reply a transaction even if the key is erased already.
+                operations.push(Operation::Require {
+                    namespace: path.namespace.clone(),
+                    key: path.key.clone().into(),
+                    condition: Condition::Absent,
+                });
+                Ok(write(operations))
+            })
+        };
+        let public = fingerprint(self.parts.uri.path(), false, &[]);
+        let (reply, is_replay) = self
+            .deliver(&request.member, &[].into(), public, |reply, _| reply, plan)
+            .await?;
+        // A replay does this too, because the first request may have ended before it.
+        if reply.status == StatusCode::OK {
+            let deleted = request.call(values.finish_erase(&request.vault, &path.key)).await?;
+            tracing::info!(
+                caller = self.caller.id(),
+                path = self.parts.uri.path(),
+                deleted,
+                "private erasure"
+            );
+        }
+        self.respond(&request.member, reply, is_replay).await
+    }
+}
+
+/// No operation has an origin in the request, so a failed condition leads to a new plan.
+fn write(operations: Vec<Operation>) -> Write {
+    Write {
+        operations,
+        ..Write::default()
+    }
+}
+
+fn fields(reply: &Reply) -> Map<String, Value> {
+    serde_json::from_slice(&reply.body).unwrap_or_default()
+}
+
+/// Adds the hash that `operations` have put to the reply.
+fn with_hash(mut reply: Reply, operations: &[Operation]) -> Reply {
+    let hash = operations.iter().find_map(|operation| match operation {
+        Operation::Put { key, value, .. } if !key.starts_with(b".") => str::from_utf8(value).ok(),
+        _ => None,
+    });
+    let mut fields = fields(&reply);
+    fields.insert("hash".to_owned(), hash.into());
+    reply.body = Value::Object(fields).to_string().into();
+    reply
+}
