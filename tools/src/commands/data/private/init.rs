@@ -48,6 +48,9 @@ impl Init {
             return Ok(());
         }
         let (file, member) = (self.args.identity_file()?, self.asking.identity());
+        if file.parent().is_some_and(|dir| dir != "" && !dir.is_dir()) {
+            return Err(CliError::usage("the directory of --identity does not exist").hint("create it first"));
+        }
         let existing = (file.exists() && !self.rotate)
             .then(|| Identity::load(file))
             .transpose()?;
