@@ -164,9 +164,6 @@ impl PrivateNamespace {
     pub(super) async fn entry(&self, namespace: &Namespace, key: &[u8], at: Option<Height>) -> Result<Option<Entry>> {
         let Writer { client, timeout, .. } = &self.writer;
         let (entry, executed) = client.read_entry(namespace, key, at, *timeout).await?;
-        if let Some(wanted) = at.filter(|wanted| *wanted > executed) {
-            return Err(ReadError::NotExecuted { wanted, executed }.into());
-        }
         let query = StateQuery::Key(StateKey::new(namespace, key));
         let proven = Box::pin(self.prove(&query, at, (entry.as_slice(), executed))).await?;
         Ok(proven.map_or(entry, |mut state| state.entries.pop().map(Entry::from)))

@@ -21,10 +21,11 @@ pub enum PrivateError {
     #[error("{}", shown(.0))]
     Identity(String),
     /// The identity lacks the key whose recipient this organisation has published.
-    #[error("the identity lacks the key that organisation '{}' has published; use its current identity file", shown(.0))]
+    #[error("the identity lacks the key that organisation '{}' has published; use its current identity file, or if that is \
+         lost, run `quipu private init --rotate`", shown(.0))]
     WrongIdentity(String),
     /// The namespace cannot hold private values, for the given reason.
-    #[error("namespace {0} is not private: {1}; `quipu private init` creates a private namespace")]
+    #[error("namespace '{0}' cannot hold private values: {1}; run `quipu private init` with a new namespace")]
     NotPrivate(Namespace, &'static str),
     /// The writer's key is not in the membership.
     #[error("the signing key is not a member's; use the key of a member of your organisation")]
@@ -45,10 +46,13 @@ pub enum PrivateError {
     #[error("the key '{}' has been erased, and cannot be used again", shown(.0))]
     Erased(String),
     /// The caller's organisation may not read this key.
-    #[error("your organisation is not a reader of '{}'; ask the owner to share it", shown(.0))]
+    #[error("your signing key's organisation is not a reader of '{}'; ask the owner to share it", shown(.0))]
     NotAReader(String),
     /// The vault lacks the caller's file of this key's version.
-    #[error("the vault lacks your file of '{}'; sync from the owner's vault, or ask the owner to share it", shown(.0))]
+    #[error(
+        "the vault lacks your file of '{}'; check its location, sync from the owner's vault, or have the key shared again",
+        shown(.0)
+    )]
     NotInVault(String),
     /// The records of this key are not as the call expected, because of a concurrent write or a stale node.
     #[error("the records of '{}' have changed meanwhile; try again", shown(.0))]

@@ -63,7 +63,7 @@ impl Identity {
             Ok(keys) if keys.is_empty() => "it has no key; `quipu private init --rotate` adds one".to_owned(),
             Ok(keys) => return Ok(Self(Arc::new(keys))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                format!("{error}; `quipu private init` creates an identity")
+                format!("{error}; check the path, or run `quipu private init`")
             }
             Err(error) => error.to_string(),
         };

@@ -70,11 +70,14 @@ impl PrivateNamespace {
         let qualified = self.qualify(key)?;
         let Writer { client, timeout, .. } = &self.writer;
         // This fails early on a new chain, for which no state proof exists yet.
-        let rules = client
+        let (rules, executed) = client
             .read_entry(&system_namespace(), &RuleList::key(&self.namespace), None, *timeout)
             .await?;
-        if rules.0.is_none() {
-            return Err(PrivateError::NotPrivate(self.namespace.clone(), "it has no rules"));
+        if rules.is_none() {
+            self.check().await?;
+        }
+        if let Some(wanted) = at.filter(|wanted| *wanted > executed) {
+            return Err(ReadError::NotExecuted { wanted, executed }.into());
         }
         let entry = self.entry(&self.namespace, key.as_bytes(), at).await?;
         match (self.check_rules(None).await, &entry) {

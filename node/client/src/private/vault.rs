@@ -13,6 +13,8 @@ use super::opening::{Opening, QualifiedKey, sha256};
 
 /// More than a file adds to its value: the first line, the `age` header, and 16 bytes for each 64 KiB.
 const OVERHEAD_BYTES: usize = 32 * 1024;
+/// The size of one read. The S3 backend limits the size and the time of each response.
+const READ_BYTES: usize = 8 * 1024 * 1024;
 
 /// A directory or an S3 prefix with one `age` file for each version and reader. Organisations, namespaces and networks
 /// can share one. It is displayed as its place.
@@ -97,14 +99,14 @@ impl Vault {
     ) -> Result<(Opening, Vec<u8>)> {
         let (name, limit) = (key.file_name(hash, reader), self.value_limit);
         let mismatch = PrivateError::Mismatch(format!(
-            "the file of '{}' is damaged, or is not the one that the chain records; sync from another vault, or have \
-             the owner share or put it again ({self}/{name})",
+            "the file of '{}' is damaged, does not match the chain, or is for a key that the identity lacks; sync from \
+             another vault, or have the owner share or put it again ({self}/{name})",
             key.key
         ));
         let (key, hash, identity) = (key.clone(), hash.to_owned(), identity.clone());
         self.run(move |backend| {
             let file_limit = limit.saturating_add(OVERHEAD_BYTES);
-            let file = match backend.read(&name, 0..file_limit as u64) {
+            let file = match read_up_to(backend, &name, file_limit) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Err(PrivateError::NotInVault(key.key))),
                 Err(error) if error.kind() == ErrorKind::NotSeekable => return Ok(Err(mismatch)),
                 file => file?,
@@ -163,9 +165,20 @@ pub(super) fn defer_denial<T: Default>(result: Result<T>, denied: &mut Result<()
     result
 }
 
+fn read_up_to(backend: &dyn Backend, name: &str, limit: usize) -> io::Result<Vec<u8>> {
+    let mut file = Vec::new();
+    loop {
+        let end = file.len().saturating_add(READ_BYTES).min(limit);
+        file.extend(backend.read(name, file.len() as u64..end as u64)?);
+        if file.len() < end || end == limit {
+            return Ok(file);
+        }
+    }
+}
+
 fn write_checked(backend: &dyn Backend, name: &str, file: &[u8]) -> io::Result<()> {
     backend.write(name, &mut &*file)?;
-    if backend.read(name, 0..file.len().saturating_add(1) as u64)? != file {
+    if read_up_to(backend, name, file.len().saturating_add(1))? != file {
         return Err(io::Error::other(format!("{name} differs from what was written")));
     }
     Ok(())

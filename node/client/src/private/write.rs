@@ -101,9 +101,7 @@ impl PrivateNamespace {
         if let Err(WriteError::Failed { id, .. }) = applied
             && client.check_failure(id, *timeout).await == FailureCheck::Failed
         {
-            // They may be for a replaced recipient, or of a key that another organisation has taken.
-            let (prefix, hash) = (self.qualify(key)?.file_prefix(), decode_hash(key, put.hash.as_bytes())?);
-            vault.delete(vault.list(format!("{prefix}.{hash}")).await?).await?;
+            self.discard_put(vault, key, &put.hash).await?;
         }
         let applied = applied.map_err(|error| write_error(key, error));
         let (applied, hash, access) = (self.clean_up(vault, key, applied).await?, put.hash, put.access);
@@ -111,7 +109,7 @@ impl PrivateNamespace {
     }
 
     /// The first half of [`Self::put`], for a caller that signs and sends the transaction itself. If that fails, call
-    /// [`Self::finish_put`].
+    /// [`Self::discard_put`] and [`Self::finish_put`].
     ///
     /// # Errors
     /// As [`Self::put`].
@@ -162,6 +160,18 @@ impl PrivateNamespace {
             hash,
             access,
         })
+    }
+
+    /// Deletes the files of the prepared put with this hash. They may be for a replaced recipient, or of a key that
+    /// another organisation has taken. Call it only if the transaction was never sent or has
+    /// [provably failed](crate::Client::check_failure), because it would otherwise destroy the value.
+    ///
+    /// # Errors
+    /// If the vault fails.
+    pub async fn discard_put(&self, vault: &Vault, key: &str, hash: &str) -> Result<()> {
+        let (prefix, hash) = (self.qualify(key)?.file_prefix(), decode_hash(key, hash.as_bytes())?);
+        let names = vault.list(format!("{prefix}.{hash}")).await?;
+        vault.delete(names).await.map(drop)
     }
 
     /// Deletes the key's files if it is erased, because a concurrent erasure may have missed those of a put. It is safe
