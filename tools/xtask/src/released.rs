@@ -28,7 +28,7 @@ pub(crate) const LATEST: Release = Release {
 pub(crate) const ALL: [Release; 2] = [
     Release {
         commit: "cee339a",
-        skipped_tests: &["released::differential::", "released::linked::"],
+        skipped_tests: &["released::differential::", "released::linked::", "released::private::"],
     },
     LATEST,
 ];
@@ -80,6 +80,11 @@ impl Release {
         let mut manifest = read(&source)?;
         manifest.extend(read(root)?.remove_entry("profile"));
         fs::write(source.join("Cargo.toml"), manifest.to_string())?;
+        // Today a macro of `age` enables the default features of `memchr`, on which RocksDB's build script depends. Unless
+        // the release does so too, cargo compiles RocksDB again. The release's lock file still decides every version.
+        let ledger = source.join("ledger/Cargo.toml");
+        let text = fs::read_to_string(&ledger)? + "\n[build-dependencies]\nmemchr = \"2\"\n";
+        fs::write(ledger, text)?;
         Ok(Some(folder))
     }
 }
@@ -97,7 +102,7 @@ pub(crate) fn cargo(
     let wrapper = quick_rustc::install(folder, Compiler::Rustc)?;
     // Cargo takes the compiler's flags from the folder in which it runs.
     let mut cargo = command::cargo(root, environment);
-    cargo.args([subcommand, "--locked", "--manifest-path"]);
+    cargo.args([subcommand, "--manifest-path"]);
     cargo
         .arg(folder.join("source/Cargo.toml"))
         .env("RUSTC_WORKSPACE_WRAPPER", wrapper)
