@@ -1,16 +1,18 @@
 //! Checks of the names that a membership change introduces, which need the chain's policies and history.
 //!
 //! Keys and accounts are owned by name, so a new holder of a former member's or organisation's name also receives
-//! what it owned. On a chain without policies nothing is owned, and names can be reused freely.
+//! what it owned. On a chain without policies, only organisations own anything: private values, which need rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
-use quipu_client::Client;
 use quipu_client::protocol::ChainGovernance;
+use quipu_client::{Client, ReadOptions};
+use quipu_ledger::governance::{Level, system_namespace};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::policy::{Name, Owner, Policy};
+use quipu_ledger::rule_list::RULES_PREFIX;
 
 use crate::error::CliError;
 use crate::rpc::levels::read_governance;
@@ -20,7 +22,7 @@ use crate::rpc::membership::FetchedMembership;
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub(crate) struct ReuseArgs {
     /// Allow the name of a revoked member or a removed organisation to be given out again. Its new holder gets the
-    /// keys and accounts that the former one owned. Needed only on a chain that has a policy.
+    /// keys and accounts that the former one owned. Needed only on a chain that has a policy or rules.
     #[arg(long)]
     reuse_name: bool,
 }
@@ -50,7 +52,7 @@ pub(super) fn reuse_text(owner: &Owner) -> String {
     )
 }
 
-/// Returns the names that the change from `before` to `after` gives to a new holder, if the chain has a policy. Fails
+/// Returns the names that the change from `before` to `after` gives to a new holder, if they can own something. Fails
 /// if the change lists the companion of a namespace with a policy.
 pub(crate) async fn check_names(
     client: &Client,
@@ -68,7 +70,11 @@ pub(crate) async fn check_names(
     }
     let governance = read_governance(client, before, timeout).await?;
     if governance.policies.is_empty() {
-        return Ok(Vec::new());
+        if governance.level < Level::RULES || !has_rules(client, timeout).await? {
+            return Ok(Vec::new());
+        }
+        added.retain(|owner| matches!(owner, Owner::Organisation(_)));
+        reused.clear();
     }
     refuse_companions(&governance, &before.membership, after)?;
     let mut earlier = before.clone();
@@ -81,6 +87,12 @@ pub(crate) async fn check_names(
     }
     reused.sort_unstable();
     Ok(reused)
+}
+
+async fn has_rules(client: &Client, timeout: Duration) -> Result<bool, CliError> {
+    let (system, options) = (system_namespace(), ReadOptions::default());
+    let records = client.scan(&system, RULES_PREFIX.as_bytes(), &options, timeout).await?;
+    Ok(!records.items.is_empty())
 }
 
 /// Everyone in `membership` who can own something.
