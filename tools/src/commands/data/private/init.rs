@@ -20,7 +20,7 @@ use crate::output::Output;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
-const LOST_KEY_WARNING: &str = "warning: this file lacks the previous key, which opens the existing values; if you \
+const LOST_KEY_WARNING: &str = "this file lacks the previous key, which opens the existing values; if you \
                                 still have that identity file, put its lines at the top of this one";
 
 #[derive(Args, Debug)]
@@ -74,6 +74,7 @@ impl Init {
         let session = session
             .reopen_with(&session.connection_key())?
             .signing_with(session.key);
+        let mut warnings = Vec::new();
         let (applied, organisation, recipient) = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
             private.check().await?;
             let identity = match existing {
@@ -82,10 +83,14 @@ impl Init {
                 None => self.create_identity(&private, file, output).await?,
             };
             if self.rotate {
-                output.note(match private.check_identity(&identity).await {
-                    Err(PrivateError::WrongIdentity(_)) => LOST_KEY_WARNING,
-                    _ => "note: update every copy of the identity file; run `init` in other namespaces that use it",
-                });
+                if let Err(PrivateError::WrongIdentity(_)) = private.check_identity(&identity).await {
+                    output.note(format_args!("warning: {LOST_KEY_WARNING}"));
+                    warnings.push(LOST_KEY_WARNING);
+                } else {
+                    output.note(
+                        "note: update every copy of the identity file; run `init` in other namespaces that use it",
+                    );
+                }
             }
             let applied = private.publish(&identity, self.rotate).await?;
             Ok((applied, private.organisation().to_owned(), identity.recipient()))
@@ -95,7 +100,13 @@ impl Init {
             quote_word(&organisation)
         );
         let (name, file) = (name.as_str(), file.to_string_lossy());
-        let json = json!({"namespace": name, "organisation": organisation, "identity": file, "recipient": recipient});
+        let json = json!({
+            "namespace": name,
+            "organisation": organisation,
+            "identity": file,
+            "recipient": recipient,
+            "warnings": warnings,
+        });
         print_write(output, applied, json, &text)
     }
 
