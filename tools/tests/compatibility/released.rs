@@ -16,6 +16,7 @@ mod linked;
 mod load;
 mod network;
 mod paxos;
+mod private;
 mod rollback;
 mod system;
 mod upgrade;

@@ -64,6 +64,7 @@ mod packages;
 mod parquet;
 mod policies;
 mod prepared_directories;
+mod private;
 mod provenance;
 mod readers;
 mod reads;

@@ -10,7 +10,7 @@ use crate::run::{CommandOutput, said, text};
 
 impl Network {
     /// What the other program says of a file.
-    fn verify_py(&self, words: &[&str]) -> CommandOutput {
+    pub(crate) fn verify_py(&self, words: &[&str]) -> CommandOutput {
         let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("verifiers/verify.py");
         let mut python = Command::new("python3");
         python

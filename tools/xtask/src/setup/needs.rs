@@ -123,6 +123,9 @@ pub(super) const TESTS: &[Need] = &[
     debian("sqlite3", "runs the manual's SQL queries", |_| {
         version("sqlite3", &["--version"])
     }),
+    debian("age", "opens a vault file in a test", |_| {
+        version("age", &["--version"])
+    }),
     debian("strace", "simulates power cuts and disk errors", |_| {
         version("strace", &["--version"])
     }),

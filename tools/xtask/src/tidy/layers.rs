@@ -69,7 +69,7 @@ const LAYERS: &[Layers] = &[
         source: "node/client/src",
         parent: &[],
         order: &[
-            "linked witness",
+            "linked private witness",
             "client",
             "backoff",
             "transport process_usage ssh_agent",
