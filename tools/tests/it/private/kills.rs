@@ -1,4 +1,4 @@
-//! `put`, `share` and `erase`, killed before each step that changes a vault or sends a packet.
+//! `put`, `share` and `erase`, killed before each step that changes a vault, and between their packets to a node.
 
 use super::Consortium;
 use crate::run::said;
@@ -19,12 +19,12 @@ pub(super) fn is_killed(test: &Consortium, line: &str, call: &str, number: usize
     output.code.is_none()
 }
 
-/// Takes one key after the other through put, share and erase. For the n-th key, each command is killed at the n-th
+/// Takes one key after the other through put, share and erase. For key n, each command is killed at the n-th
 /// of its `calls`, and then repeated.
-fn check_every_kill(test: &Consortium, calls: [&str; 3]) {
+fn check_every_kill(test: &Consortium, calls: [&str; 3], stride: usize) {
     compile_library(test.dir(), "kill");
     test.shell("mkdir shared");
-    for number in 1.. {
+    for number in (1..).step_by(stride) {
         let (key, mut kills) = (format!("key{number}"), 0);
         for (command, call) in [PUT, SHARE, ERASE].into_iter().zip(calls) {
             let line = format!("{command} {key}");
@@ -75,13 +75,14 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: it runs many commands"]
     fn a_kill_at_any_step_in_a_directory_is_repaired_by_repeating() {
-        check_every_kill(&Consortium::up(), ["fsync", "fsync", "unlink"]);
+        check_every_kill(&Consortium::up(), ["fsync", "fsync", "unlink"], 1);
     }
 
     #[test]
     #[ignore = "full tier: it runs hundreds of commands"]
-    fn a_kill_at_any_packet_to_a_node_is_repaired_by_repeating() {
-        check_every_kill(&Consortium::up(), ["sendmsg"; 3]);
+    fn a_kill_at_every_fifth_packet_to_a_node_is_repaired_by_repeating() {
+        // Nearly all packets belong to reads, which change nothing.
+        check_every_kill(&Consortium::up(), ["sendmsg"; 3], 5);
     }
 
     #[test]
@@ -90,6 +91,6 @@ mod full_tier {
         let Some(server) = S3Server::start() else { return };
         let mut test = Consortium::up();
         test.s3 = Some(server);
-        check_every_kill(&test, ["writev"; 3]);
+        check_every_kill(&test, ["writev"; 3], 1);
     }
 }

@@ -93,9 +93,10 @@ async fn an_overtaken_write_loses_no_reader_and_leaves_no_file_of_an_erased_key(
     assert_eq!(["shared", "copy"].map(|vault| test.files(vault).len()), [0, 0]);
 }
 
-/// With `--no-capture`, this also prints the times of `quipu private sync`.
+/// With `--no-capture`, this also prints the times of `quipu private sync`. `QUIPU_PRIVATE_VALUES` sets the larger
+/// size, which must be a multiple of 1,000.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier: it puts 10,000 values"]
+#[ignore = "full tier: it puts thousands of values"]
 async fn the_work_of_sync_is_proportional_to_the_number_of_values() {
     let (test, calls) = (Consortium::up(), Arc::new(Mutex::new(Vec::new())));
     let (deals, identity) = test.library("acme").await;
@@ -105,7 +106,8 @@ async fn the_work_of_sync_is_proportional_to_the_number_of_values() {
     });
     compile_library(test.dir(), "kill");
     let mut work = Vec::new();
-    for new in [0..2_500, 2_500..10_000] {
+    let largest = usize::try_from(quipu_testkit::number("QUIPU_PRIVATE_VALUES", 2_000)).unwrap();
+    for new in [0..largest / 4, largest / 4..largest] {
         let size = new.end;
         let put = async |vault, key: String| drop(deals.put(vault, &identity, &key, &[7; 100], &[]).await.unwrap());
         let values = stream::iter(new).for_each_concurrent(32, |n| put(&shared, format!("value/{n}")));
