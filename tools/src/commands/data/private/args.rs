@@ -8,13 +8,13 @@ use quipu_archive::Location;
 use quipu_client::private::{Identity, PrivateError, PrivateNamespace, Vault};
 use quipu_ledger::display::quote_word;
 use quipu_ledger::operation::Namespace;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::args::archive::S3Args;
 use crate::args::path_parser;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::format::{read_namespace, with_fields};
+use crate::output::format::{read_namespace, to_json, with_fields};
 use crate::session::Session;
 
 #[derive(Args, Debug)]
@@ -54,7 +54,7 @@ impl PrivateArgs {
             return json;
         };
         output.note(format_args!("warning: {warning}"));
-        with_fields(json, [("warnings", json!([warning]))])
+        with_fields(json, [("warnings", to_json([warning]))])
     }
 
     pub(super) fn open(&self) -> Result<(Vault, Identity), CliError> {

@@ -6,7 +6,7 @@ use clap::Args;
 use quipu_client::private::{Identity, PrivateError, PrivateNamespace, rules};
 use quipu_ledger::display::quote_word;
 use quipu_ledger::membership::NamespaceRights;
-use serde_json::json;
+use serde::Serialize;
 
 use super::args::PrivateArgs;
 use super::view::print_write;
@@ -17,6 +17,7 @@ use crate::commands::governance::reconfigure::{Goal, SharedChangeArgs, has_keys}
 use crate::error::CliError;
 use crate::input;
 use crate::output::Output;
+use crate::output::format::to_json;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
@@ -36,6 +37,15 @@ pub(crate) struct Init {
     args: PrivateArgs,
     #[command(flatten)]
     asking: SharedChangeArgs,
+}
+
+#[derive(Serialize)]
+struct InitView<'a> {
+    namespace: &'a str,
+    organisation: String,
+    identity: &'a str,
+    recipient: String,
+    warnings: Vec<&'a str>,
 }
 
 impl Init {
@@ -100,12 +110,12 @@ impl Init {
             quote_word(&organisation)
         );
         let (name, file) = (name.as_str(), file.to_string_lossy());
-        let json = json!({
-            "namespace": name,
-            "organisation": organisation,
-            "identity": file,
-            "recipient": recipient,
-            "warnings": warnings,
+        let json = to_json(InitView {
+            namespace: name,
+            organisation,
+            identity: &file,
+            recipient,
+            warnings,
         });
         print_write(output, applied, json, &text)
     }

@@ -10,7 +10,8 @@ use quipu_client::private::PrivateValue;
 use quipu_crypto::id::Height;
 use quipu_ledger::display::{escape_multiline, quote_word};
 use quipu_ledger::operation::Version;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use super::args::PrivateArgs;
 use super::view::access_json;
@@ -18,7 +19,7 @@ use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::input;
 use crate::output::Output;
-use crate::output::format::{bytes_json, with_fields};
+use crate::output::format::{bytes_json, to_json, with_fields};
 use crate::session::{READ_TIMEOUT, Session};
 
 /// One version of a key.
@@ -35,12 +36,21 @@ struct Source {
     member: IdentityArgs,
 }
 
+#[derive(Serialize)]
+struct PositionView {
+    height: String,
+    position: String,
+}
+
 impl Source {
     fn json(&self, found: &PrivateValue) -> Value {
         let Version { height, position } = found.version;
-        let version = json!({"height": height.to_string(), "position": position.to_string()});
+        let version = to_json(PositionView {
+            height: height.to_string(),
+            position: position.to_string(),
+        });
         let json = access_json(&self.args.namespace, &self.key, &found.access);
-        with_fields(json, [("hash", json!(found.hash)), ("version", version)])
+        with_fields(json, [("hash", to_json(&found.hash)), ("version", version)])
     }
 }
 
@@ -68,7 +78,7 @@ impl Get {
             Some(file) if file != "-" => {
                 create(file, found.value())?;
                 let text = format!("written to {}", input::name(file));
-                output.done(&json(("file", json!(file.to_string_lossy()))), &text, &text)
+                output.done(&json(("file", to_json(file.to_string_lossy()))), &text, &text)
             }
             out if self.raw || out.is_some() => output.bytes(found.value()),
             _ if output.is_json() => output.line(json(("value", bytes_json(found.value())))),
@@ -104,8 +114,8 @@ impl Disclose {
             receipt = quote_word(&receipt),
             opening = quote_word(&opening)
         );
-        let id = json!(disclosure.transaction.to_string());
-        let fields = [("id", id), ("receipt", json!(receipt)), ("opening", json!(opening))];
+        let id = to_json(disclosure.transaction.to_string());
+        let fields = [("id", id), ("receipt", to_json(receipt)), ("opening", to_json(opening))];
         let json = with_fields(self.source.json(&disclosure.value), fields);
         output.done(&json, text, "the disclosure was written")
     }

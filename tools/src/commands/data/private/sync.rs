@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use quipu_ledger::display::escape_inline;
-use serde_json::json;
+use serde::Serialize;
 
 use super::args::{PrivateArgs, absence};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
+use crate::output::format::to_json;
 use crate::output::progress::Progress;
 use crate::output::rules::counted;
 use crate::session::{READ_TIMEOUT, Session};
@@ -28,6 +29,16 @@ pub(crate) struct SyncVault {
     member: IdentityArgs,
 }
 
+#[derive(Serialize)]
+struct SyncView<'a> {
+    namespace: &'a str,
+    checked: String,
+    copied: String,
+    deleted: String,
+    missing: &'a [String],
+    damaged: &'a [String],
+}
+
 impl SyncVault {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let (vault, identity) = self.args.open()?;
@@ -36,13 +47,13 @@ impl SyncVault {
         let report = self.args.run(&session, READ_TIMEOUT, async |private| {
             private.sync(&vault, &identity, from.as_ref(), progress(output)).await
         })?;
-        let json = json!({
-            "namespace": self.args.namespace.as_str(),
-            "checked": report.checked.to_string(),
-            "copied": report.copied.to_string(),
-            "deleted": report.deleted.to_string(),
-            "missing": report.missing,
-            "damaged": report.damaged,
+        let json = to_json(SyncView {
+            namespace: self.args.namespace.as_str(),
+            checked: report.checked.to_string(),
+            copied: report.copied.to_string(),
+            deleted: report.deleted.to_string(),
+            missing: &report.missing,
+            damaged: &report.damaged,
         });
         let (checked, copied) = (counted(report.checked, "value"), counted(report.copied, "file"));
         let mut lines = vec![format!(

@@ -4,14 +4,28 @@ use quipu_client::Applied;
 use quipu_client::private::Access;
 use quipu_ledger::display::quote_word;
 use quipu_ledger::operation::Namespace;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::format::with_fields;
+use crate::output::format::{to_json, with_fields};
+
+#[derive(Serialize)]
+struct AccessView<'a> {
+    namespace: &'a str,
+    key: &'a str,
+    owner: &'a str,
+    readers: &'a [String],
+}
 
 pub(super) fn access_json(namespace: &Namespace, key: &str, access: &Access) -> Value {
-    json!({"namespace": namespace.as_str(), "key": key, "owner": access.owner, "readers": access.readers})
+    to_json(AccessView {
+        namespace: namespace.as_str(),
+        key,
+        owner: &access.owner,
+        readers: &access.readers,
+    })
 }
 
 pub(super) fn access_text(access: &Access) -> String {
@@ -30,6 +44,6 @@ pub(super) fn print_write(output: Output, applied: Option<Applied>, json: Value,
         }
         _ => format!("already recorded in the chain\n{text}"),
     };
-    let fields = [("id", id), ("height", height), ("position", position)].map(|(name, text)| (name, json!(text)));
+    let fields = [("id", id), ("height", height), ("position", position)].map(|(name, text)| (name, to_json(text)));
     output.done(&with_fields(json, fields), text, "the command has succeeded")
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quipu_client::private::MAX_VALUE_BYTES;
-use serde_json::json;
+use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::args::PrivateArgs;
@@ -13,7 +13,7 @@ use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::input;
 use crate::output::Output;
-use crate::output::format::with_fields;
+use crate::output::format::{to_json, with_fields};
 use crate::output::rules::counted;
 use crate::session::{SUBMIT_TIMEOUT, Session};
 
@@ -51,7 +51,7 @@ impl Put {
             private.put(&vault, &identity, &self.key, &value, &readers).await
         })?;
         let json = access_json(&self.args.namespace, &self.key, &stored.access);
-        let json = with_fields(json, [("hash", json!(stored.hash))]);
+        let json = with_fields(json, [("hash", to_json(stored.hash))]);
         print_write(output, Some(stored.applied), json, &access_text(&stored.access))
     }
 }
@@ -91,6 +91,13 @@ pub(crate) struct Erase {
     member: IdentityArgs,
 }
 
+#[derive(Serialize)]
+struct EraseView<'a> {
+    namespace: &'a str,
+    key: &'a str,
+    deleted: String,
+}
+
 impl Erase {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let (vault, namespace) = (self.args.vault()?, self.args.namespace.as_str());
@@ -101,7 +108,11 @@ impl Erase {
         if erased.deleted == 0 && erased.applied.is_some() {
             output.note("warning: the vault had no file of this key; check the spelling of the key and of --vault");
         }
-        let json = json!({"namespace": namespace, "key": self.key, "deleted": erased.deleted.to_string()});
+        let json = to_json(EraseView {
+            namespace,
+            key: &self.key,
+            deleted: erased.deleted.to_string(),
+        });
         let files = counted(erased.deleted, "file");
         let text = format!("deleted {files} in {vault}; other vaults follow at their next `quipu private sync`");
         print_write(output, erased.applied, self.args.warn_if_absent(output, json), &text)
