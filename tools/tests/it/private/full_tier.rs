@@ -141,6 +141,10 @@ fn a_key_belongs_to_the_organisation_and_not_to_a_revoked_member() {
     test.assert_reads("bank", "loan --key successor.key");
 
     test.ok("organisation remove city");
+    assert_eq!(
+        test.run("organisation add city.toml").expect(1).error().0,
+        "name_reused"
+    );
     test.private("bank", "put loan --value-file value --key successor.key")
         .expect(0);
     assert_eq!(test.files("shared").len(), 3, "a removed reader gets no new version");
@@ -199,6 +203,12 @@ fn a_restored_vault_loses_only_erased_keys_and_rotation_keeps_old_files_readable
     for key in ["gone --namespace staff", "old", "new"] {
         test.assert_reads("bank", &format!("{key} --vault backup"));
     }
+    let rotated = test.private("bank", "init --rotate --identity old.identity").expect(0);
+    assert!(
+        rotated.json()["warnings"]
+            .to_string()
+            .contains("lacks the previous key")
+    );
 }
 
 #[test]
