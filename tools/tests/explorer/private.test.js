@@ -42,7 +42,7 @@ function putAccess(namespace, key, readers = [OWNER]) {
   quipu(namespace, "tx", "put", `.access/${key}`, JSON.stringify({ owner: OWNER, readers, erased: false }));
 }
 
-/** Loads a page anew, once the node has executed what the CLI wrote through another node. */
+/** Reloads a page, once the node has executed what the CLI wrote through another node. */
 async function open(...parts) {
   await fetch(`${node}/v1/governance`);
   if (page.url().endsWith(path(...parts))) await visit("/members");

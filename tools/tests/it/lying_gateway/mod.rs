@@ -18,23 +18,15 @@ use quipu_ledger::policy::Detail;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 use quipu_testkit::Process;
 
+use crate::gateway::two_shards;
 use crate::load::{connect, put};
-use crate::run::network::{Network, create_ledger};
+use crate::run::network::Network;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const LOCKED: Answer = Answer::Failed(Detail::Locked);
 const WRONG_SHARD: Answer = Answer::Failed(Detail::WrongShard);
 
 const SHARD_NODES: [&str; 2] = ["shard1/node1", "shard2/node1"];
-
-fn two_shards() -> Network {
-    let network = Network::none();
-    for name in ["shard1", "shard2"] {
-        create_ledger(&network.path(name), name, 1, &[network.dir(), &network.path(name)]);
-    }
-    network.ok("network up --shards 2 --nodes 1 --detach");
-    network
-}
 
 /// A network whose nodes are behind gateways.
 struct Deceived {
