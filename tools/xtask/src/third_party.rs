@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use cargo_metadata::{MetadataCommand, Package};
 
 use crate::command;
@@ -36,6 +36,22 @@ impl Crate {
         let declared = self.package.license.as_ref();
         let declared = declared.with_context(|| format!("the crate {} declares no licence", self.package.name))?;
         Ok(Vec::from_iter(declared.split('/').map(str::trim)).join(" OR "))
+    }
+
+    /// Stands in for a licence file that the crate does not ship. Other crates supply the texts of these two licences.
+    fn attribution(&self) -> anyhow::Result<String> {
+        let (name, license) = (&self.package.name, self.license()?);
+        let is_offered = |choice: &&str| !license.contains(" AND ") && license.split(" OR ").any(|id| id == *choice);
+        let chosen = ["Apache-2.0", "MIT"].into_iter().find(is_offered);
+        let (Some(chosen), Some(repository)) = (chosen, &self.package.repository) else {
+            bail!("the crate {name} has no licence file; use a version that has one");
+        };
+        let mut authors = self.package.authors.clone();
+        authors.push(format!("the contributors to {repository}"));
+        let authors = authors.join(", ");
+        Ok(format!(
+            "Ships no licence file. Used under {chosen}, whose text is below. Copyright: {authors}"
+        ))
     }
 
     pub(crate) fn folder(&self) -> PathBuf {
@@ -96,10 +112,9 @@ impl Inventory {
             writeln!(notices, "{id}: {}", linked.license()?)?;
             let folder = linked.folder();
             let files = license_files(&folder, &["LICEN", "NOTICE", "COPYING", "COPYRIGHT", "UNLICENSE"])?;
-            ensure!(
-                !files.is_empty(),
-                "the crate {id} has no licence file; use a version that has one"
-            );
+            if files.is_empty() {
+                writeln!(notices, "    {}", linked.attribution()?)?;
+            }
             for file in files {
                 let text = String::from_utf8_lossy(&fs::read(&file)?).trim_end().replace('\r', "");
                 let source = format!("{id}/{}", file.strip_prefix(&folder)?.display());
@@ -115,6 +130,7 @@ impl Inventory {
 }
 
 /// The files in `folder` whose name has one of the `prefixes`, and the licences of bundled code below it.
+/// It omits the GPL, which `deny.toml` admits only as an alternative to another licence.
 fn license_files(folder: &Path, prefixes: &[&str]) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
@@ -123,7 +139,7 @@ fn license_files(folder: &Path, prefixes: &[&str]) -> anyhow::Result<Vec<PathBuf
         if entry.file_type()?.is_dir() {
             // A bundled library's COPYING is the GPL alternative of a dual licence, or covers code that is not built.
             files.extend(license_files(&entry.path(), &["LICEN", "NOTICE"])?);
-        } else if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+        } else if prefixes.iter().any(|prefix| name.starts_with(prefix)) && !name.contains("GPL") {
             files.push(entry.path());
         }
     }
@@ -184,6 +200,9 @@ mod tests {
             "The LevelDB Authors",
             "Yann Collet",
             "Apache Arrow",
+            "Used under MIT, whose text is below. Copyright: Geoffroy Couprie",
+            "Permission is hereby granted",
+            "Version 2.0, January 2004",
         ] {
             assert!(notices.contains(expected), "{expected}");
         }
