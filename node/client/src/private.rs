@@ -9,7 +9,7 @@
 //! the network has them and the client comes from [`Client::for_network`](crate::Client::for_network). A proof shows
 //! that a record was true, but not that it is the newest, so each write also has conditions on the records that it used.
 //!
-//! If a call fails or is cancelled, repeat it. Only the methods of [`Identity`] block the calling thread.
+//! If a call fails or is cancelled, repeat it. Only [`Vault::is_absent`] and the methods of [`Identity`] block.
 //!
 //! ```no_run
 //! use quipu_client::Writer;

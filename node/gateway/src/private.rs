@@ -4,6 +4,7 @@
 
 pub(crate) mod read;
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -106,6 +107,13 @@ impl<'a> PrivateRequest<'a> {
     pub(crate) async fn call<T>(&self, call: impl Future<Output = Result<T, PrivateError>>) -> Result<T, Problem> {
         let permit = tokio::time::timeout(self.member.ledgers.first().timeout, self.calls.acquire()).await;
         let _permit = permit.map_err(|_| reply::unavailable("too many requests are waiting for the vault"))?;
+        // On an unmounted volume, an erasure would delete nothing, and a put would write to the disk beneath it.
+        let vault = self.vault.clone();
+        let is_absent = tokio::task::spawn_blocking(move || vault.is_absent()).await;
+        if is_absent.unwrap_or(true) {
+            let error = PrivateError::Vault(self.vault.to_string(), ErrorKind::NotFound.into());
+            return Err(problem(&self.member, error));
+        }
         Box::pin(call).await.map_err(|error| problem(&self.member, error))
     }
 }

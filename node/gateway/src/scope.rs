@@ -50,8 +50,9 @@ pub(crate) async fn protect_private_records(
         let (namespace, key) = (operation.namespace(), operation.key());
         let is_private = |max_age| member.is_private(namespace, received_at, max_age);
         let is_protected = match operation {
-            // A recipient gives access to all later values, so this case trusts no node.
+            // A recipient or a new reader gets all later values, so these cases trust no node.
             Operation::Put { value, .. } if key.starts_with(b".reader/") && value.starts_with(b"age1") => true,
+            Operation::Put { value, .. } if key.starts_with(b".access/") && is_access_record(value) => true,
             _ if key.starts_with(b".reader/") || key.starts_with(b".access/") => is_private(Duration::ZERO).await?,
             Operation::Put { value, .. } if value.starts_with(b"sha256:") => is_private(MAX_RULES_AGE).await?,
             _ => false,
@@ -61,6 +62,10 @@ pub(crate) async fn protect_private_records(
         }
     }
     Ok(())
+}
+
+fn is_access_record(value: &[u8]) -> bool {
+    serde_json::from_slice::<quipu_client::private::Access>(value).is_ok()
 }
 
 /// The namespace and the policy that would make `namespace` a companion.

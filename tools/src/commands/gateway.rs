@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand, value_parser};
-use quipu_client::private::Location;
 use quipu_gateway::{ConfigFile, LogWriter, PrivateValues, Server, Settings, StartError};
 use quipu_genesis::Genesis;
 use quipu_node::config::http::Tls;
@@ -112,12 +111,13 @@ impl Gateway {
             .map(|_| dir.join("token").display().to_string());
         let config = self.config.map_or_else(|| ConfigFile::in_dir(&dir), ConfigFile::at);
         let tls = self.tls_certificate.zip(self.tls_key);
-        let private = match self.vault.zip(self.identity_file) {
+        let vault = self.vault.map(|place| self.s3.vault(&place)).transpose()?;
+        let private = match vault.zip(self.identity_file) {
             // With a mistyped path, erasures would succeed and delete nothing.
-            Some((place, _)) if matches!(Location::parse(&place), Ok(Location::Directory(dir)) if !dir.is_dir()) => {
+            Some((vault, _)) if vault.is_absent() => {
                 return Err(CliError::usage("--vault is not a directory").hint("correct the path, or create it"));
             }
-            Some((place, file)) => Some(PrivateValues::new(self.s3.vault(&place)?, file).map_err(CliError::usage)?),
+            Some((vault, file)) => Some(PrivateValues::new(vault, file).map_err(CliError::usage)?),
             None => None,
         };
         let settings = Settings {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use quipu_archive::{Backend, Location, S3Credentials, S3Settings, TEMPORARY_PREFIX};
@@ -21,6 +22,7 @@ const READ_BYTES: usize = 8 * 1024 * 1024;
 #[derive(Clone)]
 pub struct Vault {
     backend: Arc<dyn Backend>,
+    directory: Option<PathBuf>,
     value_limit: usize,
 }
 
@@ -30,20 +32,35 @@ impl Vault {
     /// # Errors
     /// [`PrivateError::Invalid`] if the place or the settings are not usable.
     pub fn open(place: &str) -> Result<Self> {
-        let backend = match Location::parse(place) {
-            Ok(location @ (Location::Directory(_) | Location::S3 { .. })) if !place.contains(SECRET_PREFIX) => location
-                .connect(|| S3Credentials::from_env().map(S3Settings::new))
-                .map_err(|error| error.to_string()),
-            _ => Err("a vault is a directory or s3://BUCKET/PREFIX".to_owned()),
+        let (directory, location) = match Location::parse(place).ok().filter(|_| !place.contains(SECRET_PREFIX)) {
+            Some(Location::Directory(dir)) => (Some(dir.clone()), Location::Directory(dir)),
+            Some(location @ Location::S3 { .. }) => (None, location),
+            _ => {
+                return Err(PrivateError::Invalid(
+                    "a vault is a directory or s3://BUCKET/PREFIX".to_owned(),
+                ));
+            }
         };
-        backend.map(Self::new).map_err(PrivateError::Invalid)
+        let backend = location.connect(|| S3Credentials::from_env().map(S3Settings::new));
+        let vault = Self::new(backend.map_err(|error| PrivateError::Invalid(error.to_string()))?);
+        Ok(Self { directory, ..vault })
     }
 
     /// A vault in any storage, such as that of [`Location::connect`] with other S3 settings.
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>) -> Self {
-        let value_limit = MAX_VALUE_BYTES;
-        Self { backend, value_limit }
+        Self {
+            backend,
+            directory: None,
+            value_limit: MAX_VALUE_BYTES,
+        }
+    }
+
+    /// Whether the directory given to [`Self::open`] is missing. Such a vault counts as empty, and a put creates it.
+    /// This blocks the calling thread.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        self.directory.as_ref().is_some_and(|dir| !dir.is_dir())
     }
 
     /// Bounds the memory of a read: a value of more than `bytes` gives [`PrivateError::TooLarge`].

@@ -94,6 +94,16 @@ fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
         .expect(200);
     assert_eq!((&old["value"], &old["hash"]), (&json!(SECRET), &first["hash"]));
 
+    fs::rename(network.path("vault"), network.path("unmounted")).unwrap();
+    for response in [
+        erase(&gateway, "erase"),
+        put(&gateway, "third", SECRET),
+        gateway.get(PRICE),
+    ] {
+        assert_refused(&response, 503, "vault_unavailable");
+    }
+    fs::rename(network.path("unmounted"), network.path("vault")).unwrap();
+
     let file = files(&network, "vault").remove(0);
     let erased = erase(&gateway, "erase").expect(200);
     for key in ["erase", "again"] {
@@ -134,8 +144,8 @@ fn only_the_private_scope_reaches_values_and_their_records() {
         .map(|key| (key, network.ok(&format!("get {key} --namespace deals"))["value"].take()));
     let check_plain_writes = |gateway: &Gateway, namespace: &str, status| {
         for (key, value) in &records {
-            // A recipient needs the scope in every namespace.
-            let status = if (namespace, *key) == ("default", records[0].0) {
+            // A recipient and an access record need the scope in every namespace.
+            let status = if namespace == "default" && key.starts_with('.') {
                 403
             } else {
                 status
