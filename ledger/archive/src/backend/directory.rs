@@ -144,9 +144,12 @@ fn list_entry(entry: &fs::DirEntry, prefix: &str, objects: &mut Vec<StoredObject
     }
     match fs::metadata(entry.path()) {
         Ok(metadata) => add_listed(objects, name, metadata.len()),
-        // A writer has just replaced the file, or it belongs to another program.
-        Err(error) if error.kind() == ErrorKind::NotFound || !name.ends_with(EXTENSION) => Ok(()),
-        Err(error) => Err(error),
+        // A writer has just replaced the file.
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        // An archive relies on the sizes of its segments.
+        Err(error) if name.ends_with(EXTENSION) => Err(error),
+        // Another program's file must not fail the listing, and an erasure must not overlook a file of a vault.
+        Err(_) => add_listed(objects, name, 0),
     }
 }
 

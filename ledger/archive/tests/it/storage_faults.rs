@@ -95,7 +95,7 @@ fn a_directory_takes_large_files_many_files_and_unreadable_foreign_ones() {
         File::create(dir.path().join(number.to_string())).unwrap();
     }
     std::os::unix::fs::symlink("loop", dir.path().join("loop")).unwrap();
-    assert_eq!(files(&backend).len(), 601);
+    assert_eq!(files(&backend).len(), 602);
 }
 
 mod full_tier {

@@ -136,7 +136,10 @@ async fn a_purge_deletes_all_versions_and_temporary_files_of_one_key() {
     store(&vault, &key, b"1").await;
     store(&vault, &key, b"2").await;
     let kept = other.file_name(&store(&vault, &other, b"1").await, READER);
-    assert_eq!(vault.purge(&key).await.unwrap(), 3);
+    // A link to itself has no metadata, like a file in a directory that lacks the search permission.
+    let unreadable = key.file_name(&sha256("3"), READER);
+    std::os::unix::fs::symlink(&unreadable, dir.path().join(&unreadable)).unwrap();
+    assert_eq!(vault.purge(&key).await.unwrap(), 4);
     assert_eq!(vault.list(String::new()).await.unwrap(), [kept]);
 }
 
