@@ -210,8 +210,8 @@ impl DescribeRequest for RequestBundle {
                 ));
             }
             lines.push(
-                "an upgrade cannot be rolled back, and nodes of earlier releases can no longer run; earlier tools can \
-                 still submit, read and verify receipts, but no longer replay the chain"
+                "an upgrade cannot be rolled back, and nodes that lack the level can no longer run; tools that lack it \
+                 can still submit, read and verify receipts, but no longer replay the chain"
                     .to_owned(),
             );
             if request.level >= Level::PAYMENTS {
