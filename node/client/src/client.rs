@@ -69,7 +69,7 @@ pub use self::known_network::KnownNetwork;
 pub use self::paging::{Listing, ReadError, ReadOptions};
 use self::remote_node::RemoteNode;
 use self::retry::RetryState;
-use self::router::{RequestRouter, RoutingError, instant_after, return_to_leader_later};
+use self::router::{RequestRouter, RoutingError, instant_after};
 pub use self::seed_node::SeedNode;
 #[cfg(feature = "private")]
 pub(crate) use self::verified::invalid as invalid_proof;
@@ -515,10 +515,7 @@ impl Client {
             ..RoutedRequest::new(&body, None)
         };
         let response = self.run_request(request, timeout).await;
-        let router = self.router();
-        if router.has_failed_over.swap(false, Ordering::Relaxed) {
-            tokio::spawn(return_to_leader_later(Arc::downgrade(&router)));
-        }
+        self.router().search_for_leader_if_due();
         response
     }
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -27,8 +28,11 @@ const DIAL_CANDIDATES: usize = 3;
 const DIAL_STAGGER: Duration = Duration::from_millis(75);
 /// Upper limit of the backoff.
 const MAX_BACKOFF: Duration = Duration::from_millis(400);
-/// Delay between a failover and the search for the leader.
+/// Delay before a search for the leader, so that an election can end first.
 const LEADER_SEARCH_DELAY: Duration = Duration::from_secs(1);
+/// Interval between searches without a failover. A follower accepts submissions too, so no response shows that the
+/// preferred node has never led, or has stopped leading.
+const LEADER_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Deadline of the status request that finds the leader. It allows for overloaded nodes.
 const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Replaces a deadline that would overflow `Instant`.
@@ -45,8 +49,8 @@ pub(super) struct RequestRouter {
     /// Index of the node to try first: the leader if a node has reported one, otherwise the target of the last
     /// failover.
     pub(super) preferred: AtomicUsize,
-    /// Whether requests have failed over and no search for the leader has been scheduled yet.
-    pub(super) has_failed_over: AtomicBool,
+    /// From this time on, a submission starts a search for the leader. A failover brings it forward.
+    next_leader_search: Mutex<Instant>,
 }
 
 /// Why routing ended without a response.
@@ -68,7 +72,7 @@ impl RequestRouter {
             dialler,
             key,
             preferred: AtomicUsize::new(0),
-            has_failed_over: AtomicBool::new(false),
+            next_leader_search: Mutex::new(instant_after(LEADER_SEARCH_INTERVAL)),
         })
     }
 
@@ -256,12 +260,21 @@ impl RequestRouter {
             .preferred
             .compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
         if moved.is_ok() {
-            self.has_failed_over.store(true, Ordering::Relaxed);
+            *self.next_leader_search.lock() = Instant::now();
         }
     }
 
     pub(super) fn position(&self, slot: Slot) -> Option<usize> {
         self.nodes.iter().position(|node| node.endpoint.slot == slot)
+    }
+
+    /// Starts a search for the leader in the background, if one is due.
+    pub(super) fn search_for_leader_if_due(self: &Arc<Self>) {
+        let mut next = self.next_leader_search.lock();
+        if self.nodes.len() > 1 && *next <= Instant::now() {
+            *next = instant_after(LEADER_SEARCH_INTERVAL);
+            tokio::spawn(return_to_leader_later(Arc::downgrade(self)));
+        }
     }
 
     /// Finds the leader, connects to it and makes it the preferred node. Other requests do not wait for this. Returns
@@ -289,16 +302,16 @@ impl RequestRouter {
     }
 }
 
-/// Switches back to the leader some time after a failover.
+/// Switches to the leader after a delay.
 ///
 /// Any node accepts transactions, but a follower validates each one only to forward it. If the clients of a busy or
 /// distant leader stayed on followers, the network would do that work twice.
-pub(super) async fn return_to_leader_later(router: Weak<RequestRouter>) {
+async fn return_to_leader_later(router: Weak<RequestRouter>) {
     sleep(LEADER_SEARCH_DELAY).await;
     if let Some(router) = router.upgrade()
         && router.return_to_leader().await.is_none()
     {
-        router.has_failed_over.store(true, Ordering::Relaxed);
+        *router.next_leader_search.lock() = Instant::now();
     }
 }
 

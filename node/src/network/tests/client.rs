@@ -8,7 +8,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quipu_client::protocol::{
@@ -359,6 +359,37 @@ async fn who_had_to_go_elsewhere_comes_back_to_the_leader() {
             .ok_or("it prefers the follower")
     };
     quipu_testkit::wait_for_async("the client returns to the leader", prefers_leader).await;
+}
+
+/// Executes every transaction, as a follower does too, and names the node in this slot as the leader.
+struct LedBy(AtomicU32);
+
+impl RequestHandler for LedBy {
+    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Responder) {
+        reply.respond(executed());
+    }
+
+    fn call(&self, _caller: PublicKey, _call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
+        Box::pin(std::future::ready(led_by(Slot(self.0.load(Ordering::Relaxed)))))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_only_submits_follows_the_leader_without_a_failover() {
+    let handler = Arc::new(LedBy(AtomicU32::new(0)));
+    let [one, two] = [1, 2].map(|slot| node(slot, Arc::<LedBy>::clone(&handler)));
+    let client = patient_client(vec![endpoint(&one), endpoint(&two)]);
+    connect(&client, &one).await;
+    for (slot, index) in [(2, 1), (1, 0)] {
+        handler.0.store(slot, Ordering::Relaxed);
+        let prefers_leader = async || {
+            assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
+            (client.preferred_index() == index)
+                .then_some(())
+                .ok_or("it prefers the follower")
+        };
+        quipu_testkit::wait_for_async("the client follows the leader", prefers_leader).await;
+    }
 }
 
 /// Takes its time to execute what it gets, and says that the first node leads.
