@@ -223,12 +223,16 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
         println!("unknown at first: {unknown}");
 
         // The backfill has the lowest priority, so the deadline applies to each step and not to the whole.
-        let mut done = Some(0);
-        while let Some(before) = done {
+        // The count can fall: a node that lags again takes another snapshot, and each step counts from zero.
+        let mut seen = None;
+        loop {
             let further = network.status_of(&newcomer, 3, "further with its backfill", |status| {
-                status.arriving.is_none_or(|progress| progress.done > before)
+                status.arriving.is_none() || status.arriving != seen
             });
-            done = further.await.arriving.map(|progress| progress.done);
+            seen = further.await.arriving;
+            if seen.is_none() {
+                break;
+            }
         }
         let answer = call_with_leader(&newcomer, slot, &early).await;
         assert!(
