@@ -213,7 +213,7 @@ async fn serve(
         {
             match kind {
                 Kind::Value => return sharded::value(&shards, params, reader.memory).await,
-                Kind::Scan => return sharded::scan(&shards, params, reader.memory).await,
+                Kind::Scan => return sharded::scan(&shards, params, reader).await,
                 Kind::Proof => return sharded::proof(&shards, params, reader.memory).await,
                 Kind::History => return sharded::history(&shards, params, reader, has_shard).await,
                 _ if has_shard => {}

@@ -16,6 +16,7 @@ use reqwest::{Client, Url, redirect};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde::Deserialize;
+use tokio::sync::Semaphore;
 
 use super::nodes::Nodes;
 use crate::server::Settings;
@@ -24,6 +25,8 @@ const MAX_FILE_BYTES: u64 = 1024 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Below the 15 seconds after which a node closes an idle connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each holds the pages that it merges, which the caller's memory quota does not count.
+const MAX_SHARDED_SCANS: usize = 16;
 
 /// How to reach the HTTP API of a ledger's nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -45,6 +48,8 @@ pub(crate) struct Upstreams {
     /// For the URLs in a link, which the gateway's operator has not chosen, and which therefore get no token.
     anonymous: Client,
     shard_nodes: Mutex<BTreeMap<NetworkId, Arc<Nodes>>>,
+    /// One permit for each scan of a sharded namespace.
+    pub(super) scans: Semaphore,
 }
 
 impl Upstreams {
@@ -70,6 +75,7 @@ impl Upstreams {
             own: Nodes::new(gateway.network, &client, &settings.urls, "reads".to_owned()),
             shards,
             shard_nodes: Mutex::default(),
+            scans: Semaphore::new(MAX_SHARDED_SCANS),
         })
     }
 

@@ -14,6 +14,7 @@ use quipu_node::api::http::shared::{Digest, MemoryReservation, NOT_FOUND, Number
 use quipu_node::api::http::view::{EntryView, Text};
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::reader::Reader;
 use super::visibility::parse;
@@ -65,7 +66,7 @@ pub(super) async fn value(shards: &Shards, mut params: Params, memory: MemoryRes
     })
 }
 
-pub(super) async fn scan(shards: &Shards, mut params: Params, memory: MemoryReservation) -> Result<Response, Problem> {
+pub(super) async fn scan(shards: &Shards, mut params: Params, reader: Reader) -> Result<Response, Problem> {
     let mut range = KeyRange::new(
         shards.namespace().clone(),
         params.take_bytes("prefix")?.unwrap_or_default(),
@@ -79,6 +80,12 @@ pub(super) async fn scan(shards: &Shards, mut params: Params, memory: MemoryRese
     let limit = usize::try_from(params.take_limit()?).unwrap_or(1).min(MAX_PAGE_ENTRIES);
     let consistency = params.take_consistency()?;
     reject_rest(&mut params, "at")?;
+    let turn = timeout(
+        shards.ledgers().first().timeout,
+        reader.gateway.upstreams.scans.acquire(),
+    )
+    .await;
+    let _turn = turn.map_err(|_| reply::unavailable("too many scans of sharded namespaces are waiting"))?;
     let listing = shards
         .scan(&range, after.as_deref(), limit, consistency)
         .await
@@ -93,7 +100,8 @@ pub(super) async fn scan(shards: &Shards, mut params: Params, memory: MemoryRese
         }
     }
     // Shards have no common height.
-    memory.json(&json!({"entries": entries, "next": next.map(hex::encode), "height": "0", "namespace_exists": true}))
+    let page = json!({"entries": entries, "next": next.map(hex::encode), "height": "0", "namespace_exists": true});
+    reader.memory.json(&page)
 }
 
 pub(super) async fn proof(shards: &Shards, mut params: Params, memory: MemoryReservation) -> Result<Response, Problem> {

@@ -154,6 +154,26 @@ fn a_shard_gets_only_the_token_of_its_own_section() {
     }
 }
 
+#[test]
+#[ignore = "reads a gigabyte"]
+fn concurrent_scans_of_shards_take_bounded_memory() {
+    let network = two_shards();
+    let gateway = Gateway::start(network.dir(), &network.path("gateway"), &["--timeout", "2min"]);
+    for key in 0..100 {
+        apply(&gateway, &[put("default", &key.to_string(), &"v".repeat(120_000))]);
+    }
+    // Together, these merge 1,100 MiB.
+    std::thread::scope(|threads| {
+        for _ in 0..96 {
+            threads.spawn(|| assert!(Api::of(&gateway).ok("/v1/state/default")["next"].is_string()));
+        }
+    });
+    let process = procfs::process::Process::new(gateway.process.id().try_into().unwrap());
+    let peak_mib = process.unwrap().status().unwrap().vmhwm.unwrap() / 1024;
+    println!("peak memory: {peak_mib} MiB");
+    assert!(peak_mib < 700);
+}
+
 /// Prints a key set, with two of its tokens, which expire in one hour and in three.
 const ISSUE_TOKENS: &str = "
 const { generateKeyPairSync, sign } = require('node:crypto');
