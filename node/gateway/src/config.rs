@@ -249,11 +249,15 @@ fn ensure(condition: bool, reason: impl Into<String>) -> Result<(), String> {
     if condition { Ok(()) } else { Err(reason.into()) }
 }
 
-/// Describes an error by its line number. Serde puts a misplaced string in double quotes, so that part is cut out.
+/// Describes an error by its line number. Serde quotes a misplaced string or an unknown choice, so that is cut out.
 fn describe_without_values(error: &toml::de::Error, text: &str) -> String {
     let before = error.span().and_then(|span| text.get(..span.start));
     let line = before.unwrap_or_default().split('\n').count();
     let message = error.message().replace(char::is_control, " ");
+    let variant = message.strip_prefix("unknown variant `");
+    if let Some((_, choices)) = variant.and_then(|rest| rest.rsplit_once("`, expected ")) {
+        return format!("line {line}: expected {choices}");
+    }
     match (message.split_once(" \""), message.rsplit_once('"')) {
         (Some((start, _)), Some((_, end))) => format!("line {line}: {start}{end}"),
         _ => format!("line {line}: {message}"),

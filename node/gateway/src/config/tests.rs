@@ -65,7 +65,7 @@ fn mistakes_are_located_and_a_pasted_token_is_not_repeated() {
         ("= 500", "= 'SECRET'", "invalid type: string, expected u32"),
         ("= 500", "= SECRET", "line 15"),
         ("access = \"read\"", "", "missing field `access`"),
-        ("\"read\"", "'admin'", "expected `read` or `write`"),
+        ("\"read\"", "'SECRET'", "expected `read` or `write`"),
         ("\"billing\"", "'a b'", "a token's name"),
         ("keys/billing.key", "", "`key` must name"),
         ("orders", "order*", "`namespaces` must"),

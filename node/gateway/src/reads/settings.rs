@@ -105,14 +105,16 @@ impl ReadSettings {
         }
         let mut headers = HeaderMap::new();
         if let Some(file) = &self.token_file {
-            let value = [b"Bearer ", read(&dir.join(file))?.trim_ascii()].concat();
+            // The path stays out of errors, because it may be a token that was pasted by mistake.
+            let value = [b"Bearer ", read(&dir.join(file), "`token_file`")?.trim_ascii()].concat();
             let mut value = HeaderValue::from_bytes(&value).map_err(|_| "`token_file` must hold one line")?;
             value.set_sensitive(true);
             headers.insert(header::AUTHORIZATION, value);
         }
         let tls = match &self.ca {
             Some(file) => {
-                let pem = read(&dir.join(file))?;
+                let path = dir.join(file);
+                let pem = read(&path, &path.to_string_lossy())?;
                 let trusted = roots::trusting(CertificateDer::pem_slice_iter(&pem).flatten().collect());
                 trusted.map_err(|_| format!("{} has no certificate in PEM", file.display()))?
             }
@@ -136,14 +138,13 @@ fn is_base_url(text: &str) -> bool {
     !text.contains(['@', '?', '#']) && Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, String> {
+/// Errors call the file `name`.
+fn read(path: &Path, name: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
     match read {
-        Ok(length) if u64::try_from(length) == Ok(MAX_FILE_BYTES) => {
-            Err(format!("{} must be below 1 MiB", path.display()))
-        }
+        Ok(length) if u64::try_from(length) == Ok(MAX_FILE_BYTES) => Err(format!("{name} must be below 1 MiB")),
         Ok(_) => Ok(bytes),
-        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
+        Err(error) => Err(format!("cannot read {name}: {error}")),
     }
 }

@@ -154,7 +154,7 @@ fn unusable_settings_are_refused_at_the_start() {
     for (settings, cause) in [
         ("urls = ['localhost:1']", "https://HOST:PORT"),
         ("urls = ['http://user:hunter2@127.0.0.1:1']", "without a user"),
-        ("token_file = 'missing'", "cannot read"),
+        ("token_file = 'hunter2'", "cannot read `token_file`"),
         ("token_file = 'genesis.toml'", "one line"),
         ("ca = 'genesis.toml'", "no certificate"),
         ("shards.east.token_file = 'token'", "[reads.shards.east] needs `urls`"),
