@@ -19,6 +19,7 @@ use serde::Deserialize;
 use tokio::sync::Semaphore;
 
 use super::nodes::Nodes;
+use crate::config::secure_url;
 use crate::server::Settings;
 
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
@@ -105,6 +106,13 @@ impl ReadSettings {
         }
         let mut headers = HeaderMap::new();
         if let Some(file) = &self.token_file {
+            // A service mesh may encrypt the connection, so this is no error.
+            for url in self.urls.iter().filter(|url| secure_url("urls", url).is_err()) {
+                tracing::warn!(
+                    url,
+                    "the token in `token_file` goes to this node without TLS; use https://"
+                );
+            }
             // The path stays out of errors, because it may be a token that was pasted by mistake.
             let value = [b"Bearer ", read(&dir.join(file), "`token_file`")?.trim_ascii()].concat();
             let mut value = HeaderValue::from_bytes(&value).map_err(|_| "`token_file` must hold one line")?;

@@ -149,6 +149,24 @@ fn configured_nodes_are_tried_with_the_gateways_own_token() {
 }
 
 #[test]
+fn a_token_for_another_machine_without_tls_gets_a_warning() {
+    let network = Network::created(1);
+    fs::write(network.path("node.token"), "abc").unwrap();
+    // The gateway contacts these only for a read.
+    let urls = "['http://plain.invalid', 'https://secure.invalid', 'http://127.0.0.1:1']";
+    let log = start(
+        &network,
+        &format!("[reads]\nurls = {urls}\ntoken_file = '../node.token'"),
+    )
+    .log();
+    let warnings = Vec::from_iter(log.lines().filter(|line| line.contains("without TLS")));
+    assert!(
+        matches!(warnings[..], [line] if line.contains("plain.invalid")),
+        "{log}"
+    );
+}
+
+#[test]
 fn unusable_settings_are_refused_at_the_start() {
     let network = Network::created(1);
     for (settings, cause) in [
