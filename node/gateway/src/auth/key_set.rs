@@ -46,7 +46,6 @@ pub(super) struct KeyCache {
     requests: mpsc::Sender<()>,
 }
 
-#[derive(Default)]
 struct FetchState {
     /// When the latest finished fetch began, whether or not it succeeded.
     attempted_at: Option<Instant>,
@@ -80,8 +79,13 @@ struct KeyDocument {
 }
 
 impl KeyCache {
-    pub(super) fn start(source: KeySource) -> Self {
-        let (publisher, state) = watch::channel(FetchState::default());
+    /// Begins with the keys of `previous`, if they come from the same place.
+    pub(super) fn start(source: KeySource, previous: Option<&Self>) -> Self {
+        let previous = previous.filter(|it| it.source.issuer == source.issuer && it.source.jwks_uri == source.jwks_uri);
+        let (publisher, state) = watch::channel(FetchState {
+            attempted_at: None,
+            keys: previous.and_then(|it| it.current(Instant::now())),
+        });
         let (requests, receiver) = mpsc::channel(1);
         tokio::spawn(source.clone().keep_current(publisher, receiver));
         Self {

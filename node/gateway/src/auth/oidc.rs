@@ -51,7 +51,7 @@ impl OidcVerifier {
         };
         let keys = match previous {
             Some(previous) if previous.keys.source == source => previous.keys.clone(),
-            _ => KeyCache::start(source),
+            _ => KeyCache::start(source, previous.map(|previous| &previous.keys)),
         };
         Self {
             settings,

@@ -242,6 +242,26 @@ async fn a_cached_token_expires() {
 }
 
 #[tokio::test]
+async fn cached_keys_outlive_a_change_of_the_refresh_interval_but_not_of_their_address() {
+    let Some(issuer) = Issuer::start() else { return };
+    let (keys, tokens) = issuer.sign(&json!([{}]));
+    issuer.serve("/keys", &json!({"keys": keys}));
+    let auth = issuer.gateway("refresh_seconds = 60");
+    check_online(&auth, &tokens[0], "200").await;
+    issuer.serve("/keys", &json!("down"));
+    issuer.serve("/other", &json!("down"));
+    let (path, other) = (
+        auth.0.file.path(),
+        format!("60\njwks_uri = '{}/other'", issuer.server.endpoint),
+    );
+    let text = fs::read_to_string(path).unwrap();
+    for (setting, expected) in [("600", "200"), (&other, "503")] {
+        fs::write(path, text.replace("= 60", &format!("= {setting}"))).unwrap();
+        check(&auth, &tokens[0], expected).await;
+    }
+}
+
+#[tokio::test]
 async fn a_stalled_issuer_delays_only_tokens_with_unknown_keys() {
     let Some(issuer) = Issuer::start() else { return };
     let (keys, tokens) = issuer.sign(&json!([{}, {}]));
