@@ -281,7 +281,7 @@ impl Release {
         self.publish_services(true);
         let key = self
             .pod("quipu-witness-0")
-            .exec("cat /var/lib/quipu/witness/witness.pub")
+            .exec("cd /var/lib/quipu/witness; grep -q ENCRYPTED witness.key && cat witness.pub")
             .expect(0)
             .out;
         let (key, network) = (

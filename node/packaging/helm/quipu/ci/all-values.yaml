@@ -33,6 +33,9 @@ mirror:
 witness:
   enabled: true
   feeders: [20c72822bf555afbdc79dc563f7c65be741c5a060b06f932752658ffb92ded59]
+  extraArgs: [--passphrase-file=/etc/passphrase/password]
+  extraVolumes: [{name: passphrase, secret: {secretName: database}}]
+  extraVolumeMounts: [{name: passphrase, mountPath: /etc/passphrase, readOnly: true}]
 serviceMonitor:
   enabled: true
   labels: {release: prometheus}

@@ -21,8 +21,13 @@ spec:
             - -ec
             - |
               dir=/var/lib/quipu/witness
-              [ -e $dir/witness.key ] || quipu-node witness --init --dir $dir --genesis "$QUIPU_NETWORK" >/dev/null
+              [ -e $dir/witness.key ] || quipu-node witness --init --dir $dir --genesis "$QUIPU_NETWORK" "$@" >/dev/null
               cat $dir/witness.pub
+            - prepare
+          {{- /* They may name the passphrase that encrypts the key. */}}
+          {{- with $witness.extraArgs }}
+          args: {{ toJson . }}
+          {{- end }}
           {{- include "quipu.container" $this | nindent 10 }}
       containers:
         - name: witness
