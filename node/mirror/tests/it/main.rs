@@ -11,11 +11,11 @@
 )]
 
 // Fixtures.
-#[path = "../../../tests/it/fixture/mod.rs"]
+#[path = "../../../../ledger/tests/it/fixture/mod.rs"]
 mod fixture;
-#[path = "../../../tests/it/generated/mod.rs"]
+#[path = "../../../../ledger/tests/it/generated/mod.rs"]
 mod generated;
-#[path = "../../../tests/it/linked/harness/mod.rs"]
+#[path = "../../../../ledger/tests/it/linked/harness/mod.rs"]
 mod harness;
 
 // Tests.
