@@ -10,14 +10,14 @@
 
 mod access;
 mod cell;
-mod checks;
 mod governed;
 mod locks;
 mod parallel;
 mod plan;
+mod policy;
 mod rights;
-mod rule;
 mod rule_cache;
+mod rule_lists;
 mod system;
 mod trial;
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 
 use super::cell::KeyCell;
-use super::checks::{BlockChecks, load_list, load_value};
 use super::plan::{BlockOutput, BlockRules, RuledOperation, UpgradeOutcome};
-use super::rule::{Rule, RuleContext};
+use super::policy::{Rule, RuleContext};
+use super::rule_lists::{BlockChecks, load_list, load_value};
 use super::system::SystemRule;
 use super::{Effects, KeyChange, KeyWrite, Parallelism, RuleCache, Sequential, StateView, collect_effects, run};
 use crate::applications::policy::Detail;

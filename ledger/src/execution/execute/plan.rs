@@ -13,10 +13,10 @@ use quipu_crypto::lthash::LtHash;
 
 use super::ReplayKey;
 use super::cell::{KeyCell, KeyCells, NewValue, WriteBuffer};
-use super::checks::{BlockChecks, TransactionChecks};
 use super::locks::{LockRequest, Mode};
+use super::policy::{Rule, RuleContext};
 use super::rights::{Failure, permitted_sender};
-use super::rule::{Rule, RuleContext};
+use super::rule_lists::{BlockChecks, TransactionChecks};
 use super::trial::{Trial, cell_of};
 use crate::applications::policy::Detail;
 use crate::applications::rule_list::DetailText;

@@ -16,7 +16,7 @@ use self::intent::IntentRule;
 use self::moves::MoveRule;
 use self::request::RequestRule;
 use super::GovernedView;
-use super::rule::{Rule, RuleContext};
+use super::policy::{Rule, RuleContext};
 use crate::applications::intent::Intent;
 use crate::applications::link::Link;
 use crate::applications::policy::{Detail, ensure};

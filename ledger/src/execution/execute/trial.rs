@@ -1,8 +1,8 @@
 //! The state as the rule of a system transaction sees it: the block's cells, looked up by key.
 
 use super::cell::{KeyCells, NewValue, WriteBuffer, is_satisfied};
-use super::checks::TransactionChecks;
-use super::rule::Rule;
+use super::policy::Rule;
+use super::rule_lists::TransactionChecks;
 use super::system::TrialState;
 use crate::applications::policy::Detail;
 use crate::chain::membership::Member;

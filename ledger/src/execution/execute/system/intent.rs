@@ -19,7 +19,7 @@ use crate::applications::step::{Authority, Step};
 use crate::chain::state::StateKey;
 use crate::chain::system::system_key;
 use crate::encoding::limits::MAX_INTENT_LIFETIME_MS;
-use crate::execution::execute::rule::RuleContext;
+use crate::execution::execute::policy::RuleContext;
 use crate::execution::governance::{Approved, GovernanceAction, GovernanceRequest};
 
 /// The rule of a step that is about an intent.

@@ -9,8 +9,8 @@ use crate::chain::operation::{Namespace, Operation};
 use crate::chain::state::StateKey;
 use crate::chain::system::system_key;
 use crate::encoding::codec;
+use crate::execution::execute::policy::{Rule, RuleContext};
 use crate::execution::execute::rights::check_operation;
-use crate::execution::execute::rule::{Rule, RuleContext};
 use crate::execution::governance::{Level, NamespaceKind};
 
 /// The rules and the keys of the legs on this ledger.

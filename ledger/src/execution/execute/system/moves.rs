@@ -13,7 +13,7 @@ use crate::chain::operation::Condition;
 use crate::chain::state::StateKey;
 use crate::chain::system::system_key;
 use crate::execution::execute::GovernedView;
-use crate::execution::execute::rule::RuleContext;
+use crate::execution::execute::policy::RuleContext;
 
 pub(in crate::execution::execute) struct MoveRule {
     step: MoveStep,

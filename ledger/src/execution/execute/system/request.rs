@@ -9,7 +9,7 @@ use crate::chain::operation::{Condition, Namespace, Operation};
 use crate::chain::state::StateKey;
 use crate::chain::system::{SYSTEM_NAMESPACE, leading_put, policy_key, system_key};
 use crate::execution::execute::GovernedView;
-use crate::execution::execute::rule::RuleContext;
+use crate::execution::execute::policy::RuleContext;
 use crate::execution::governance::{Approved, GovernanceAction, GovernanceRequest, Level};
 
 /// An authorised request.
