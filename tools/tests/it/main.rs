@@ -55,7 +55,7 @@ mod key_files;
 mod kubernetes;
 mod linked;
 mod linked_verifier;
-mod lying_gateway;
+mod lying_node;
 mod membership;
 mod mirror;
 mod network;

@@ -1,4 +1,4 @@
-//! A write with an `Idempotency-Key` takes effect once. `lying_gateway::repeats` has the cases with dishonest nodes.
+//! A write with an `Idempotency-Key` takes effect once. `lying_node::repeats` has the cases with dishonest nodes.
 
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};

@@ -9,7 +9,7 @@ mod full_tier {
     use quipu_crypto::id::Height;
     use quipu_testkit::Process;
 
-    use crate::lying_gateway::gateway::{self, Script};
+    use crate::lying_node::gateway::{self, Script};
     use crate::mirror::put;
     use crate::run::network::Network;
     use crate::run::number;

@@ -12,7 +12,7 @@ use quipu_testkit::Process;
 
 use super::database::Database;
 use super::{compare, put, put_and_read_back, wait_for_metric};
-use crate::lying_gateway::gateway;
+use crate::lying_node::gateway;
 use crate::run::network::Network;
 use crate::run::{daemon, number, said, words};
 use crate::site::{replace_file, surroundings};

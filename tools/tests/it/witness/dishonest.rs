@@ -12,7 +12,7 @@ use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key_file;
 
 use super::*;
-use crate::lying_gateway::gateway;
+use crate::lying_node::gateway;
 
 /// The response to each request, or `None` to leave it unanswered on a live connection.
 type Lie = Box<dyn Fn(Request) -> Option<Response> + Send>;

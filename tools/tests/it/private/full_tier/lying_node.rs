@@ -9,7 +9,7 @@ use quipu_ledger::block::{Block, Items};
 use quipu_ledger::membership::MembershipRecord;
 use quipu_ledger::proof::StateProof;
 
-use crate::lying_gateway::gateway::{self, Script};
+use crate::lying_node::gateway::{self, Script};
 use crate::private::Consortium;
 use crate::run::text;
 
