@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod help_tests;
 mod sharded;
+mod witness;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -15,12 +16,14 @@ use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
-use crate::commands::audit::{archive, evidence, export, import, mapreduce, mirror, proof, receipt, verify, witness};
+use crate::commands::audit::{evidence, mapreduce, proof, receipt, verify};
+use crate::commands::copy::{archive, export, import};
 use crate::commands::data::{asset, block, get, history, owner, private, rules, scan, tx, watch};
 use crate::commands::governance::{genesis, key, member, namespace, node, organisation, parameter, request};
-use crate::commands::linked::{intent, link, relay, shard};
+use crate::commands::linked::{intent, link, shard};
 use crate::commands::ops::{backup, doctor, top};
-use crate::commands::{bench, devnet, docs, gateway};
+use crate::commands::serve::{gateway, mirror, relay};
+use crate::commands::{bench, devnet, docs};
 use crate::error::CliError;
 use crate::output::{Output, OutputFormat};
 

@@ -8,10 +8,11 @@
 //! | [`cli`] | The global options and the list of subcommands |
 //! | `commands::data` | Writing and reading ledger data |
 //! | `commands::governance` | Keys, the genesis, and changes to nodes, members and parameters |
-//! | `commands::audit` | Verification of chains, receipts, state proofs, evidence and exports |
+//! | `commands::audit` | Verification of chains, receipts, state proofs and evidence |
+//! | `commands::copy` | Archives, exports, and the import of a chain into a node |
 //! | `commands::ops` | Backups, diagnosis and live monitoring |
 //! | `commands::devnet` | Development networks on this machine |
-//! | `commands::gateway` | The HTTP server that signs for applications |
+//! | `commands::serve` | The daemons: gateway, SQL mirror, feeder of witnesses, and relayer |
 //! | `commands::bench` | The load generator |
 //! | `commands::docs` | Shell completions and man pages |
 //! | [`session`], [`rpc`] | The connection to a network, and requests that several commands share |

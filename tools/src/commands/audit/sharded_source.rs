@@ -15,12 +15,12 @@ const SHARD_LINE: &str =
     "\nshard         this ledger is one shard of several; the others have the rest of its sharded namespaces";
 
 /// That line, with a line feed before it, or nothing.
-pub(super) const fn shard_line(is_shard: bool) -> &'static str {
+pub(crate) const fn shard_line(is_shard: bool) -> &'static str {
     if is_shard { SHARD_LINE } else { "" }
 }
 
 /// Fails if `source` is a sharded development network. `hint` gets the directories of its shards.
-pub(super) fn require_one_ledger(source: &Path, hint: impl FnOnce(&[PathBuf]) -> String) -> Result<(), CliError> {
+pub(crate) fn require_one_ledger(source: &Path, hint: impl FnOnce(&[PathBuf]) -> String) -> Result<(), CliError> {
     let dirs = shard_dirs(source);
     if dirs.is_empty() || quipu_ledger::verify::has_store(source) {
         return Ok(());
@@ -34,7 +34,7 @@ pub(super) fn require_one_ledger(source: &Path, hint: impl FnOnce(&[PathBuf]) ->
 }
 
 /// The hint of a command that reads a node's data.
-pub(super) fn each_node_hint(dirs: &[PathBuf]) -> String {
+pub(crate) fn each_node_hint(dirs: &[PathBuf]) -> String {
     let nodes = Vec::from_iter(dirs.iter().map(|dir| dir.join("node1").display().to_string()));
     format!(
         "run the command once for each shard, with the sources {}",
@@ -43,7 +43,7 @@ pub(super) fn each_node_hint(dirs: &[PathBuf]) -> String {
 }
 
 /// The hint of a command that reads an archive.
-pub(super) fn each_archive_hint(_: &[PathBuf]) -> String {
+pub(crate) fn each_archive_hint(_: &[PathBuf]) -> String {
     "archive each shard with `quipu archive create`, and run the command on each archive with its shard's genesis"
         .to_owned()
 }
@@ -64,7 +64,7 @@ pub(super) fn linked_hint(dirs: &[PathBuf]) -> String {
 }
 
 /// Whether `transaction`, if it is applied, makes its ledger a shard.
-pub(super) fn is_shard_request(transaction: &SignedTransaction) -> bool {
+pub(crate) fn is_shard_request(transaction: &SignedTransaction) -> bool {
     let request = GovernanceRequest::of(&transaction.body().operations);
     request.is_some_and(|request| matches!(request.action, GovernanceAction::Shard(..)))
 }

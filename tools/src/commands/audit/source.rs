@@ -19,7 +19,7 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::transfer::ExportSource;
 
-pub(super) use self::copy::{open_error, read_error};
+pub(crate) use self::copy::{open_error, read_error};
 use self::node::NodeSource;
 use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -86,7 +86,7 @@ impl SourceArgs {
 }
 
 /// Checks that `source`, which is of `network`, belongs to the network of `genesis`, if that is given.
-pub(super) fn check_network(
+pub(crate) fn check_network(
     genesis: Option<&Block>,
     source: impl fmt::Display,
     network: NetworkId,

@@ -1,12 +1,9 @@
-//! The `witness` subcommands, and the handling of cosignatures that `receipt` and `verify` share with them.
-
-mod feed;
-mod metrics;
+//! `witness get`, and the handling of cosignatures that `receipt` and `verify` share with it.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::Args;
 use quipu_client::witness::{Collection, Collector};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId};
@@ -23,25 +20,9 @@ use crate::output::Output;
 use crate::output::format::{to_json, with_fields};
 use crate::session::{READ_TIMEOUT, block_on};
 
-const FORK_HINT: &str = "the chain was rewritten, a restore or a forced recovery has discarded blocks, or a witness \
+pub(crate) const FORK_HINT: &str = "the chain was rewritten, a restore or a forced recovery has discarded blocks, or a witness \
                          lies; compare the organisations' chains with `quipu verify --against`";
-const OTHER_POLICY_HINT: &str = "pass the policy of this ledger; each shard has its own witnesses";
-
-/// Feed witnesses, and collect their cosignatures.
-#[derive(Debug, Subcommand)]
-pub(crate) enum WitnessCommand {
-    /// Send the certified headers of one node to the witnesses, every second.
-    ///
-    /// Needs a member's key that the witnesses list with --feeder. Reads from a node of your own organisation, without
-    /// failover, and sends only blocks that this node has executed. Prints a line whenever a witness's state changes,
-    /// such as to `current`, `unreachable` or `fork`. Runs until it is interrupted. Several feeders can run at once.
-    Feed(feed::Feed),
-    /// Save cosignatures of the highest block that enough witnesses hold.
-    ///
-    /// Contacts only the witnesses, and needs no key. Pass the file to `quipu verify --cosignatures`. If too few
-    /// witnesses sign, exits with code 3 if one has a conflicting block, and with code 5 otherwise.
-    Get(Get),
-}
+pub(crate) const OTHER_POLICY_HINT: &str = "pass the policy of this ledger; each shard has its own witnesses";
 
 #[derive(Args, Debug)]
 pub(crate) struct Get {
@@ -53,17 +34,8 @@ pub(crate) struct Get {
     out: PathBuf,
 }
 
-impl WitnessCommand {
-    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        match self {
-            Self::Feed(command) => command.run(global, output),
-            Self::Get(command) => command.run(global, output),
-        }
-    }
-}
-
 impl Get {
-    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let witnessed = Witnessed::collect(&read_policy(&self.witnesses)?, None, global, output)?;
         witnessed.save(&self.out)?;
         let file = input::name(&self.out);
@@ -85,7 +57,7 @@ pub(crate) fn read_policy(path: &Path) -> Result<WitnessPolicy, CliError> {
 }
 
 /// Fails if `policy` is not that of `network`.
-pub(super) fn require_network(policy: &WitnessPolicy, network: NetworkId) -> Result<(), CliError> {
+pub(crate) fn require_network(policy: &WitnessPolicy, network: NetworkId) -> Result<(), CliError> {
     let other = |error| CliError::new(ExitKind::Verification, "witness_policy", error).hint(OTHER_POLICY_HINT);
     policy.check_network(network).map_err(other)
 }

@@ -93,7 +93,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "tools/src",
         parent: &["commands"],
-        order: &["linked gateway", "data ops devnet bench", "audit governance docs"],
+        order: &["linked serve", "copy data ops devnet bench", "audit governance docs"],
     },
     Layers {
         source: "ledger/src",

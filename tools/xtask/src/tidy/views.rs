@@ -6,18 +6,18 @@ use crate::command;
 
 /// The modules of `tools/src/commands` and `tools/src` that predate the rule. Do not add to this list.
 const UNTYPED: &str = "
-    audit/archive/create audit/archive/list audit/archive/status audit/evidence audit/export audit/export/ndjson
-    audit/export/tables audit/import audit/proof audit/proof/balance audit/receipt audit/receipt/get
-    audit/receipt/verify audit/verify audit/verify/compare audit/verify/intents bench/report bench/resources
-    bench/stats data/asset/import data/asset/list data/asset/plan data/asset/repeat data/get data/history
-    data/owner data/scan data/tx/import/survey data/tx/pipeline data/tx/send data/tx/send/routing
-    data/tx/show data/tx/wait devnet/peers devnet/status governance/genesis governance/genesis/new
-    governance/genesis/organisation governance/genesis/show governance/key governance/member governance/namespace
-    governance/node governance/organisation governance/parameter governance/reconfigure governance/reconfigure/actions
-    governance/reconfigure/summary governance/request linked/intent/end linked/intent/send linked/intent/show
-    linked/link linked/relay linked/shard linked/shard_list ops/backup/create ops/backup/restore ops/doctor
-    ops/top/sample output output/instructions output/intents output/json records records/table rpc/certification
-    rpc/connectivity rpc/locks rpc/recoveries rpc/shards";
+    audit/evidence audit/proof audit/proof/balance audit/receipt audit/receipt/get audit/receipt/verify audit/verify
+    audit/verify/compare audit/verify/intents bench/report bench/resources bench/stats copy/archive/create
+    copy/archive/list copy/archive/status copy/export copy/export/ndjson copy/export/tables copy/import
+    data/asset/import data/asset/list data/asset/plan data/asset/repeat data/get data/history data/owner data/scan
+    data/tx/import/survey data/tx/pipeline data/tx/send data/tx/send/routing data/tx/show data/tx/wait devnet/peers
+    devnet/status governance/genesis governance/genesis/new governance/genesis/organisation governance/genesis/show
+    governance/key governance/member governance/namespace governance/node governance/organisation governance/parameter
+    governance/reconfigure governance/reconfigure/actions governance/reconfigure/summary governance/request
+    linked/intent/end linked/intent/send linked/intent/show linked/link linked/shard linked/shard_list
+    ops/backup/create ops/backup/restore ops/doctor ops/top/sample output output/instructions output/intents
+    output/json records records/table rpc/certification rpc/connectivity rpc/locks rpc/recoveries rpc/shards
+    serve/relay";
 
 pub(super) fn check(root: &Path) -> anyhow::Result<Vec<String>> {
     let mut problems = Vec::new();

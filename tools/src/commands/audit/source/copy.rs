@@ -51,7 +51,7 @@ pub(super) fn blocks(store: &ExportSource, from: Height) -> impl Iterator<Item =
     })
 }
 
-pub(in crate::commands::audit) fn open_error(error: ExportSourceError) -> CliError {
+pub(crate) fn open_error(error: ExportSourceError) -> CliError {
     match error {
         ExportSourceError::Place(error @ VerifyError::InUse { .. }) => CliError::general("in_use", error)
             .hint("stop the node, name it as KEY@HOST:PORT, or use a backup of it: `quipu backup create`"),
@@ -71,7 +71,7 @@ pub(in crate::commands::audit) fn open_error(error: ExportSourceError) -> CliErr
     }
 }
 
-pub(in crate::commands::audit) fn read_error(error: StoreError) -> CliError {
+pub(crate) fn read_error(error: StoreError) -> CliError {
     match error {
         StoreError::NotHere { height, .. } => not_whole(height),
         _ if error.is_upgrade_needed() => CliError::upgrade_needed(error),

@@ -1,5 +1,7 @@
 //! `witness feed`: chooses the node, runs a feeder for each witness, and reports their states.
 
+mod metrics;
+
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -20,9 +22,9 @@ use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::MissedTickBehavior;
 
-use super::metrics::{self, WitnessGauges};
-use super::{FORK_HINT, OTHER_POLICY_HINT, read_policy, require_network};
+use self::metrics::{self, WitnessGauges};
 use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::audit::witness::{FORK_HINT, OTHER_POLICY_HINT, read_policy, require_network};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::to_json;
@@ -59,7 +61,7 @@ struct StateView<'a> {
 }
 
 impl Feed {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+    pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         session.require_certificates()?;
         let policy = read_policy(&self.witnesses)?;

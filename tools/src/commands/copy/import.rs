@@ -12,9 +12,9 @@ use quipu_ledger::verify::Level;
 use quipu_node::config::staging::Staging;
 use serde_json::json;
 
-use super::sharded_source::{each_archive_hint, require_one_ledger};
 use crate::args::archive::{S3Args, is_archive};
 use crate::args::{GlobalArgs, IdentityArgs};
+use crate::commands::audit::sharded_source::{each_archive_hint, require_one_ledger};
 use crate::commands::audit::verify::{TrustArgs, archive, open_export, report_json, report_text, require_no_findings};
 use crate::error::{CliError, ENVIRONMENT_HINT};
 use crate::output::Output;

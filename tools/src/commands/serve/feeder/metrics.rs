@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quipu_client::witness::{FeedError, Feeder};
 use quipu_node::api::admin::archive_peer::PeerAdminServer;
 
-use crate::commands::audit::mirror::listen_error;
+use crate::commands::serve::mirror::listen_error;
 use crate::error::CliError;
 
 /// The name after `quipu_feeder_`, the help text and the value.

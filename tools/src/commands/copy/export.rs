@@ -19,10 +19,10 @@ use quipu_ledger::transfer::ExportSource;
 use serde_json::json;
 use sink::ExportSink;
 
-use super::sharded_source::{each_node_hint, is_shard_request, require_one_ledger, shard_line};
-use super::source::{SourceArgs, SourceBlock, check_network, open_error, read_error};
 use crate::args::GlobalArgs;
 use crate::args::archive::is_archive;
+use crate::commands::audit::sharded_source::{each_node_hint, is_shard_request, require_one_ledger, shard_line};
+use crate::commands::audit::source::{SourceArgs, SourceBlock, check_network, open_error, read_error};
 use crate::error::CliError;
 use crate::output::progress::Progress;
 use crate::output::{self, Output};

@@ -1,0 +1,6 @@
+//! The subcommands that run as daemons: the gateway, the SQL mirror, the witnesses' feeder and the relayer.
+
+pub(crate) mod feeder;
+pub(crate) mod gateway;
+pub(crate) mod mirror;
+pub(crate) mod relay;
