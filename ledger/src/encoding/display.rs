@@ -5,6 +5,9 @@
 
 use std::fmt::Write;
 
+/// Maximum number of characters of the user's text that a message quotes.
+const QUOTED_CHARS: usize = 60;
+
 /// Formats bytes for display within a line of other text.
 #[must_use]
 pub fn escape_inline(bytes: &[u8]) -> String {
@@ -34,6 +37,14 @@ pub fn quote_word(name: &str) -> String {
         _ => character.to_string(),
     };
     format!("\"{}\"", name.chars().map(escape).collect::<String>())
+}
+
+/// The user's text for a message: in quotes, shortened, and with control characters escaped.
+#[must_use]
+pub fn quoted(text: &str) -> String {
+    let start: String = text.chars().take(QUOTED_CHARS).collect();
+    let more = if start.len() < text.len() { "..." } else { "" };
+    format!("'{}{more}'", escape_inline(start.as_bytes()))
 }
 
 fn is_escaped(character: char) -> bool {

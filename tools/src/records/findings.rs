@@ -3,12 +3,9 @@
 use std::fmt::Display;
 use std::io;
 
-use quipu_ledger::display;
+pub(crate) use quipu_ledger::display::quoted;
 
 use crate::output::Output;
-
-/// Maximum number of characters of the user's text that a message quotes.
-const QUOTED_CHARS: usize = 60;
 
 /// Why an input is rejected. `RecordInput::to_cli_error` adds the file's name.
 #[derive(Debug)]
@@ -81,13 +78,6 @@ impl Display for InputError {
 }
 
 impl std::error::Error for InputError {}
-
-/// The user's text for a message: in quotes, shortened, and with control characters escaped.
-pub(crate) fn quoted(text: &str) -> String {
-    let start: String = text.chars().take(QUOTED_CHARS).collect();
-    let more = if start.len() < text.len() { "..." } else { "" };
-    format!("'{}{more}'", display::escape_inline(start.as_bytes()))
-}
 
 /// A list of names for a message.
 pub(super) fn listed(names: impl Iterator<Item = impl AsRef<str>>) -> String {
