@@ -67,8 +67,6 @@ enum Benchmark {
     Witness(witness::WitnessOptions),
     /// The rate and the latency of puts through `quipu gateway`, relative to the Rust client, in alternating runs.
     Gateway(gateway::GatewayOptions),
-    /// A lower bound for the latency of a put on three nodes, without a consensus engine.
-    Floor,
     /// The CPU time and the bytes written for a put as one store grows, without a network.
     Throughput {
         /// Number of puts.
@@ -141,7 +139,6 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
         Some(Benchmark::Mirror(options)) => mirror::run(root, options),
         Some(Benchmark::Witness(options)) => witness::run(root, options),
         Some(Benchmark::Gateway(options)) => gateway::run(root, options),
-        Some(Benchmark::Floor) => run_cargo(root, "run --release --example floor"),
         Some(Benchmark::Throughput {
             puts,
             keys,
