@@ -6,9 +6,11 @@
 //!
 //! [`S3Server`] is the S3 server that the tests of several crates start, and a [`Relay`] cuts an upload to it.
 //! [`PostgresServer`] is their SQL database. [`reserve_address`] gives a test a port that stays its own.
+//! [`http`] is the HTTP client of tests and benchmarks.
 #![forbid(unsafe_code)]
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
 
+pub mod http;
 mod ports;
 mod postgres;
 mod process;

@@ -1,14 +1,12 @@
 //! A real S3 server for tests: SeaweedFS, on loopback.
 
-use std::io::{self, BufRead as _, BufReader, Write as _};
-use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{self, Command};
-use std::time::Duration;
-use std::{env, fs};
+use std::{env, fs, io};
 
 use rustix::process::Signal;
 
+use crate::http::Connection;
 use crate::{Process, reserve_address};
 
 /// The options that each take a free port.
@@ -36,7 +34,6 @@ const FIXED_OPTIONS: [&str; 12] = [
     "-s3.localSocket=s3.sock",
     "-s3.port.iceberg=0",
 ];
-const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running server with the empty bucket [`Self::BUCKET`]. Dropping it kills the server and deletes its data.
 pub struct S3Server {
@@ -143,16 +140,12 @@ impl S3Server {
 
     /// A bucket is a directory of the filer, whose API needs no signature.
     fn create_bucket(&self) -> io::Result<()> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.ports[1]))?;
-        stream.set_read_timeout(Some(READ_TIMEOUT))?;
-        let request = format!("POST /buckets/{}/ HTTP/1.0\r\nContent-Length: 0\r\n\r\n", Self::BUCKET);
-        stream.write_all(request.as_bytes())?;
-        let mut answer = String::new();
-        // Only the status line is read, because the server may close the connection ten seconds later.
-        BufReader::new(stream).read_line(&mut answer)?;
-        match answer.split(' ').nth(1) {
-            Some("201") => Ok(()),
-            _ => Err(io::Error::other(format!("it did not create the bucket: {answer}"))),
+        let mut filer = Connection::open(format!("127.0.0.1:{}", self.ports[1]))?;
+        let line = format!("POST /buckets/{}/", Self::BUCKET);
+        filer.send(&line, &[("Content-Length", "0")], b"");
+        match filer.head()?.status {
+            201 => Ok(()),
+            status => Err(io::Error::other(format!("it did not create the bucket: {status}"))),
         }
     }
 }
