@@ -25,6 +25,8 @@
 //! request a proof with [`RequestBody::ProveState`] and verify it with `quipu_ledger`.
 
 mod assets;
+mod block_reader;
+pub(crate) mod claims;
 mod connection;
 mod contacts;
 mod dial;
@@ -35,6 +37,7 @@ mod links;
 mod long_poll;
 mod paging;
 mod policies;
+mod reader;
 mod remote_node;
 mod retry;
 mod router;
@@ -61,12 +64,15 @@ use quipu_ledger::transaction::SignedTransaction;
 use tokio::time::{Instant, timeout_at};
 
 pub use self::assets::{Asset, Assets, Found};
+pub use self::block_reader::BlockReader;
+pub use self::claims::{ClaimError, Claimed, Claims};
 use self::dial::Dialler;
 use self::expiry::ExpiryBasis;
 pub(crate) use self::journal::record_in;
 pub use self::journal::{Journal, SignedWrite};
 pub use self::known_network::KnownNetwork;
 pub use self::paging::{Listing, ReadError, ReadOptions};
+pub use self::reader::{Lookup, Reader};
 use self::remote_node::RemoteNode;
 use self::retry::RetryState;
 use self::router::{RequestRouter, RoutingError, instant_after};

@@ -14,7 +14,9 @@
 //! | Sign now, submit later | [`ledger::transaction::SignedTransaction::sign`], [`Client::submit`] |
 //! | Write exactly once across a crash | [`Writer::with_journal`], [`Client::settle`] |
 //! | Wait until an outcome is certified, and verify it | [`Client::receipt`] |
-//! | Read a key, a block, a proof or a node's status | [`Client::call`], with a [`protocol::RequestBody`] |
+//! | Read a key, a block, a transaction's outcome or a node's status | [`Client::reader`] |
+//! | Read many blocks | [`Reader::blocks`] |
+//! | Request a state proof | [`Client::call`], with a [`protocol::RequestBody`] |
 //! | List keys, or the versions of a key | [`Client::scan`], [`Client::history`] |
 //! | Pay | [`Assets::asset`], [`Writer::instruct`] |
 //! | Read assets, balances and statements | [`Client::assets`] |
@@ -103,8 +105,9 @@ pub use quipu_genesis as genesis;
 pub use quipu_ledger as ledger;
 
 pub use self::client::{
-    Applied, Asset, Assets, Client, ClientError, ClientSettings, Endpoint, FailureCheck, Found, Journal, KnownNetwork,
-    Listing, ProofError, ReadError, ReadOptions, SeedNode, SignedWrite, WriteError, Writer, rules,
+    Applied, Asset, Assets, BlockReader, ClaimError, Claimed, Claims, Client, ClientError, ClientSettings, Endpoint,
+    FailureCheck, Found, Journal, KnownNetwork, Listing, Lookup, ProofError, ReadError, ReadOptions, Reader, SeedNode,
+    SignedWrite, WriteError, Writer, rules,
 };
 pub use self::file_hash::file_hash;
 #[cfg(feature = "ssh-agent")]

@@ -104,11 +104,8 @@ impl Try {
             for (line, step) in &steps {
                 plan.add(step, Some(*line)).await?;
             }
-            let operations = self
-                .claims
-                .add_claims(&session, &plan.operations()?, timeout)
-                .await?
-                .operations;
+            let claims = self.claims.online(&session, timeout);
+            let operations = claims.add(&plan.operations()?).await?.operations;
             if let Some(name) = operations
                 .iter()
                 .map(Operation::namespace)

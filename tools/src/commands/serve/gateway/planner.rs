@@ -119,7 +119,9 @@ impl Draft for Steps<'_> {
             }
             let (session, timeout) = (&self.planner.session, self.planner.ledgers.first().timeout);
             let claims = ClaimArgs { owner: options.owner };
-            let claimed = Box::pin(claims.add_claims_in(&options.owned, session, &planned.operations, timeout)).await?;
+            let claims = claims.online(session, timeout);
+            let claimed = Box::pin(claims.add_in(&options.owned, &planned.operations)).await;
+            let claimed = claimed.map_err(CliError::from)?;
             Ok(Planned {
                 origins: repeat_n(None, claimed.added).chain(planned.origins).collect(),
                 operations: claimed.operations,
