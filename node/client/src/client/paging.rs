@@ -63,7 +63,7 @@ pub struct Listing<T, C> {
     pub height: Height,
 }
 
-/// Why a scan or a history read failed.
+/// Why a read failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
@@ -95,6 +95,14 @@ pub enum ReadError {
     /// The response has the wrong type or height, or its cursor does not advance.
     #[error("the node sent a response that does not match the request; try another node")]
     Mismatch,
+    /// The node sent a block that cannot be decoded, has another height, or has the wrong number of outcomes.
+    #[error("the node sent an invalid block {height}: {reason}")]
+    InvalidBlock {
+        /// The requested height.
+        height: Height,
+        /// What is wrong with the block.
+        reason: String,
+    },
 }
 
 impl Client {

@@ -1,0 +1,243 @@
+//! Typed reads of values, transactions, blocks and statuses, from any node or from one.
+
+use std::time::Duration;
+
+use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
+use quipu_ledger::block::Block;
+use quipu_ledger::operation::Namespace;
+use quipu_ledger::recorded::RecordedBlock;
+use quipu_ledger::result::Outcome;
+use quipu_ledger::sync::HeaderBatch;
+
+use crate::protocol::{
+    Consistency, Entry, NodeMetrics, NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse,
+    TransactionStatus,
+};
+use crate::{Client, ReadError};
+
+/// Reads values, transactions, blocks and statuses. Create one with [`Client::reader`]; it is cheap to create and clone.
+///
+/// A reader fails over between the nodes, unless [`Self::node`] has limited it to one. It checks that each response
+/// matches its request, but verifies no proof: the results are as the responding node reports them.
+///
+/// Every method fails with a [`ReadError`] if no node serves the request in time, or if the response does not match.
+#[derive(Clone, Debug)]
+pub struct Reader {
+    client: Client,
+    node: Option<Slot>,
+    timeout: Duration,
+}
+
+/// The result of [`Reader::lookup`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Lookup {
+    /// The transaction is in the chain. Its outcome may be a failure.
+    Executed(TransactionStatus),
+    /// The transaction is in no executed block, but has not expired and may still be executed.
+    Possible {
+        /// The time of the last executed block.
+        time: TimeMs,
+        /// The height of the last executed block.
+        height: Height,
+    },
+    /// The transaction has expired without being executed.
+    Never {
+        /// The height of the last executed block.
+        height: Height,
+    },
+    /// The transaction is in no executed block. Without its expiry, the node cannot tell whether that may change.
+    NotFound {
+        /// The height of the last executed block.
+        height: Height,
+    },
+}
+
+impl Lookup {
+    /// The transaction's status, if it is in the chain.
+    #[must_use]
+    pub const fn executed(self) -> Option<TransactionStatus> {
+        match self {
+            Self::Executed(status) => Some(status),
+            _ => None,
+        }
+    }
+}
+
+/// A block as a node has sent it.
+pub(super) struct BlockResponse {
+    /// The requested height, or else that of the node's last executed block.
+    height: Height,
+    pub(super) bytes: Vec<u8>,
+    outcomes: Vec<Outcome>,
+}
+
+impl BlockResponse {
+    fn new(response: ResponseBody, wanted: Option<Height>) -> Result<Self, ReadError> {
+        let ResponseBody::Block {
+            block,
+            outcomes,
+            height: executed,
+        } = response
+        else {
+            return Err(ReadError::Mismatch);
+        };
+        let wanted = wanted.unwrap_or(executed);
+        Ok(Self {
+            height: wanted,
+            bytes: block.ok_or(ReadError::NotExecuted { wanted, executed })?.into_vec(),
+            outcomes,
+        })
+    }
+
+    pub(super) fn decode(self) -> Result<RecordedBlock, ReadError> {
+        let height = self.height;
+        let invalid = |reason| ReadError::InvalidBlock { height, reason };
+        let block = Block::decode(&self.bytes).map_err(|error| invalid(error.to_string()))?;
+        if block.header().height != height {
+            return Err(invalid(format!("it has the height {}", block.header().height)));
+        }
+        RecordedBlock::new(block, self.outcomes).map_err(|error| invalid(error.to_string()))
+    }
+}
+
+impl Client {
+    /// Creates a [`Reader`]. `timeout` is the deadline of each of its requests, including retries.
+    #[must_use]
+    pub fn reader(&self, timeout: Duration) -> Reader {
+        Reader {
+            client: self.clone(),
+            node: None,
+            timeout,
+        }
+    }
+}
+
+impl Reader {
+    /// Limits the reader to the node in `slot`. That node's first response is final, even if it is *unavailable*.
+    #[must_use]
+    pub const fn node(mut self, slot: Slot) -> Self {
+        self.node = Some(slot);
+        self
+    }
+
+    /// The client whose connections the reader uses.
+    #[must_use]
+    pub const fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The deadline of each request.
+    #[must_use]
+    pub const fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// Reads the current value of a key. The read is linearizable.
+    pub async fn get(&self, namespace: &Namespace, key: &[u8]) -> Result<Option<Entry>, ReadError> {
+        Ok(self.get_at(namespace, key, None, Consistency::Linearizable).await?.0)
+    }
+
+    /// Reads a key from the state after the block `at`, or else from the latest state. Also returns the height of
+    /// that state.
+    pub async fn get_at(
+        &self,
+        namespace: &Namespace,
+        key: &[u8],
+        at: Option<Height>,
+        consistency: Consistency,
+    ) -> Result<(Option<Entry>, Height), ReadError> {
+        let request = RequestBody::Get {
+            namespace: namespace.clone(),
+            key: key.to_vec(),
+            at,
+            consistency,
+        };
+        match self.call(request).await? {
+            ResponseBody::Value { entry, height } => Ok((entry, height)),
+            _ => Err(ReadError::Mismatch),
+        }
+    }
+
+    /// Reads the height of the last executed block. A linearizable read gives a height that includes every
+    /// acknowledged write.
+    pub async fn height(&self, consistency: Consistency) -> Result<Height, ReadError> {
+        // Any key will do. This namespace is never sharded, so no node refuses the read.
+        let namespace = quipu_ledger::governance::system_namespace();
+        Ok(self.get_at(&namespace, b"-", None, consistency).await?.1)
+    }
+
+    /// Looks up a transaction. The result can be [`Lookup::Never`] only if its expiry is given.
+    pub async fn lookup(&self, id: TransactionId, expires_at: Option<TimeMs>) -> Result<Lookup, ReadError> {
+        match self.call(RequestBody::Lookup { id, expires_at }).await? {
+            ResponseBody::Executed(status) if status.id == id => Ok(Lookup::Executed(status)),
+            ResponseBody::Possible { time, height } => Ok(Lookup::Possible { time, height }),
+            ResponseBody::Never { height } => Ok(Lookup::Never { height }),
+            ResponseBody::NotFound { height } => Ok(Lookup::NotFound { height }),
+            _ => Err(ReadError::Mismatch),
+        }
+    }
+
+    /// Reads the status of the responding node. Unless the reader is limited to one node, the client sends later
+    /// requests to the leader that the status names.
+    pub async fn status(&self) -> Result<NodeStatus, ReadError> {
+        match self.call(RequestBody::Status).await? {
+            ResponseBody::Status(status) => Ok(*status),
+            _ => Err(ReadError::Mismatch),
+        }
+    }
+
+    /// Reads the resource usage and latencies of the responding node.
+    pub async fn metrics(&self) -> Result<NodeMetrics, ReadError> {
+        match self.call(RequestBody::Measures).await? {
+            ResponseBody::Measures(metrics) => Ok(*metrics),
+            _ => Err(ReadError::Mismatch),
+        }
+    }
+
+    /// Reads a block and its outcomes. Fails with [`ReadError::NotExecuted`] if the node has not reached it.
+    pub async fn block(&self, height: Height) -> Result<RecordedBlock, ReadError> {
+        self.block_response(Some(height)).await?.decode()
+    }
+
+    /// Reads the last block that the responding node has executed.
+    pub async fn last_block(&self) -> Result<RecordedBlock, ReadError> {
+        self.block_response(None).await?.decode()
+    }
+
+    /// Waits until the node has executed a block above `after`, and returns its last block. The node responds after
+    /// five seconds regardless, so check the block's height.
+    pub async fn await_block(&self, after: Height) -> Result<RecordedBlock, ReadError> {
+        BlockResponse::new(self.call(RequestBody::Await { after }).await?, None)?.decode()
+    }
+
+    /// Reads the block that holds the current membership. The read is linearizable.
+    pub async fn membership_block(&self) -> Result<Block, ReadError> {
+        let response = BlockResponse::new(self.call(RequestBody::Membership).await?, None)?;
+        Block::decode(&response.bytes).map_err(|_| ReadError::Mismatch)
+    }
+
+    /// Reads consecutive headers from `first` up to a certified one. `None` if the node has no certificate for them.
+    pub async fn headers(&self, first: Height) -> Result<Option<HeaderBatch>, ReadError> {
+        match self.call(RequestBody::Supply(SyncRequest::Headers { first })).await? {
+            ResponseBody::Supply(SyncResponse::Headers(batch)) => Ok(batch.map(|batch| *batch)),
+            _ => Err(ReadError::Mismatch),
+        }
+    }
+
+    pub(super) async fn block_response(&self, height: Option<Height>) -> Result<BlockResponse, ReadError> {
+        BlockResponse::new(self.call(RequestBody::Block { height }).await?, height)
+    }
+
+    /// Sends any other request. An *unavailable* response becomes an error.
+    pub async fn call(&self, request: RequestBody) -> Result<ResponseBody, ReadError> {
+        let response = match self.node {
+            Some(slot) => self.client.call_node(slot, request, self.timeout).await?,
+            None => self.client.call(request, self.timeout).await?,
+        };
+        match response {
+            ResponseBody::Unavailable(cause) => Err(cause.into()),
+            response => Ok(response),
+        }
+    }
+}
