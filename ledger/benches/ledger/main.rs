@@ -12,16 +12,12 @@
     reason = "a benchmark prints its results, and stops at the first error"
 )]
 
-#[path = "../../tests/it/aged.rs"]
-mod aged;
-#[path = "../../tests/it/fixture/mod.rs"]
-mod fixture;
-
-mod ageing;
 mod costliest;
 mod execution;
 mod measure;
 mod throughput;
+
+use quipu_fixtures::fixture;
 
 fn main() {
     // Cargo appends `--bench` to the arguments.
@@ -29,7 +25,6 @@ fn main() {
     let name = arguments.next().unwrap_or_default();
     let numbers: Vec<usize> = arguments.map(|number| number.parse().unwrap()).collect();
     match (name.as_str(), numbers.as_slice()) {
-        ("ageing", &[flushes, value_bytes]) => ageing::run(flushes, value_bytes),
         ("costliest", &[rounds]) => costliest::run(rounds),
         ("execution", &[rounds, threads]) => execution::run(rounds, threads),
         ("throughput", &[puts, keys, memory_mib, threads]) => {

@@ -1,10 +1,9 @@
 //! Measuring tools that the benchmarks share. They use CPU time where they can, because other load on the machine
 //! disturbs it less than elapsed time.
 
-use std::path::Path;
 use std::time::Duration;
 
-use procfs::process::{FDTarget, Process};
+use procfs::process::Process;
 use tempfile::TempDir;
 
 /// The CPU time of the main thread and of the pools that execute and read for it. None of them exits during a run.
@@ -36,14 +35,6 @@ pub(crate) fn thread_cpu_time() -> Duration {
 /// The number of bytes that this process has sent to the disk.
 pub(crate) fn bytes_written() -> u64 {
     Process::myself().unwrap().io().unwrap().write_bytes
-}
-
-/// The number of files under `dir` that this process has open.
-pub(crate) fn open_files(dir: &Path) -> usize {
-    let descriptors = Process::myself().unwrap().fd().unwrap().flatten();
-    descriptors
-        .filter(|descriptor| matches!(&descriptor.target, FDTarget::Path(path) if path.starts_with(dir)))
-        .count()
 }
 
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {

@@ -4,7 +4,6 @@
 //! and run through cargo, so that xtask itself stays quick to build.
 
 mod archive;
-mod compare;
 mod etcd;
 mod gateway;
 mod host;
@@ -15,13 +14,10 @@ mod network;
 mod nodes;
 mod payments;
 pub(crate) mod ratios;
-pub(crate) mod read_load;
 mod report;
 mod restart;
 mod rules;
 mod standard;
-pub(crate) mod state_sync;
-mod statements;
 mod witness;
 
 use std::num::NonZeroU64;
@@ -49,16 +45,10 @@ pub(crate) struct BenchOptions {
 enum Benchmark {
     /// The headline workload and others, relative to another build and to etcd, in alternating turns on three nodes.
     Ratios(ratios::RatiosOptions),
-    /// The effect of HTTP subscribers and readers on the latency of writes.
-    ReadLoad(read_load::ReadLoadOptions),
-    /// The effect on writes of a node that joins by state sync, and is killed several times on the way.
-    StateSync(state_sync::StateSyncOptions),
     /// The rate of payments relative to that of plain puts, in interleaved runs on three nodes.
     Payments(payments::PaymentsOptions),
     /// The rate of puts under the example rules relative to that without rules, in alternating runs on three nodes.
     Rules(rules::RulesOptions),
-    /// The time for a page of a long statement, relative to one of a short statement.
-    Statements(Programs),
     /// The size of an archive, and the rates and memory of `archive create`, a Parquet export, `verify` and `audit`.
     Archive(archive::ArchiveOptions),
     /// The rate, the lag and the memory of `quipu mirror`, on SQLite and PostgreSQL in alternating runs.
@@ -82,15 +72,6 @@ enum Benchmark {
         /// Number of threads that execute a block.
         #[arg(long, value_name = "N", default_value_t = 1)]
         threads: u64,
-    },
-    /// The cost of reads, and the number of open files, in a store that was flushed many times.
-    Ageing {
-        /// Number of flushes, each of one block with one put.
-        #[arg(long, value_name = "N", default_value = "5000")]
-        flushes: NonZeroU64,
-        /// Size of each value.
-        #[arg(long, value_name = "BYTES", default_value_t = 100)]
-        value_bytes: u64,
     },
     /// The speed-up of parallel execution, on an in-memory state.
     Execution {
@@ -126,15 +107,11 @@ impl Programs {
 
 /// Runs the named benchmark, or the standard set.
 pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
-    let ledger = |arguments: String| run_cargo(root, &format!("bench --bench ledger -- {arguments}"));
     match &options.benchmark {
         None => standard::run(root, &options.standard),
         Some(Benchmark::Ratios(options)) => ratios::run(root, options),
-        Some(Benchmark::ReadLoad(options)) => read_load::run(root, options),
-        Some(Benchmark::StateSync(options)) => state_sync::run(root, options),
         Some(Benchmark::Payments(options)) => payments::run(root, options),
         Some(Benchmark::Rules(options)) => rules::run(root, options),
-        Some(Benchmark::Statements(programs)) => statements::run(root, programs),
         Some(Benchmark::Archive(options)) => archive::run(root, options),
         Some(Benchmark::Mirror(options)) => mirror::run(root, options),
         Some(Benchmark::Witness(options)) => witness::run(root, options),
@@ -144,16 +121,21 @@ pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
             keys,
             memory,
             threads,
-        }) => ledger(format!("throughput {puts} {keys} {memory} {threads}")),
-        Some(Benchmark::Ageing { flushes, value_bytes }) => ledger(format!("ageing {flushes} {value_bytes}")),
-        Some(Benchmark::Execution { rounds, threads }) => ledger(format!("execution {rounds} {threads}")),
-        Some(Benchmark::Costliest { rounds }) => ledger(format!("costliest {rounds}")),
+        }) => run_in_process(root, &format!("throughput {puts} {keys} {memory} {threads}")),
+        Some(Benchmark::Execution { rounds, threads }) => {
+            run_in_process(root, &format!("execution {rounds} {threads}"))
+        }
+        Some(Benchmark::Costliest { rounds }) => run_in_process(root, &format!("costliest {rounds}")),
     }
 }
 
-/// Runs cargo with `arguments`, which are separated by spaces. They must not select a package, because that would
-/// change the features of dependencies and compile them again.
-fn run_cargo(root: &Path, arguments: &str) -> anyhow::Result<()> {
-    let environment = setup::prepare(root, setup::Purpose::Build, false)?;
-    command::run(command::cargo(root, &environment).args(arguments.split(' ')))
+/// Runs a benchmark of `ledger/benches`. `arguments` are its name and parameters, separated by spaces.
+fn run_in_process(root: &Path, arguments: &str) -> anyhow::Result<()> {
+    let mut cargo = command::cargo(root, &setup::prepare(root, setup::Purpose::Build, false)?);
+    // Selecting a package would change the features of dependencies, and compile them again.
+    command::run(
+        cargo
+            .args(["bench", "--bench", "ledger", "--"])
+            .args(arguments.split(' ')),
+    )
 }

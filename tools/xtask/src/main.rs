@@ -146,12 +146,6 @@ enum Task {
     Simulate(simulate::Options),
     /// Run a benchmark. Without a name, run the standard set on one and three nodes, in under five minutes.
     Bench(bench::BenchOptions),
-    /// The former name of `bench read-load`.
-    #[command(hide = true)]
-    Audience(bench::read_load::ReadLoadOptions),
-    /// The former name of `bench state-sync`.
-    #[command(hide = true)]
-    Join(bench::state_sync::StateSyncOptions),
     /// For each mutant of the consensus engines, find the first seed and the scenarios that kill it.
     Mutants {
         /// Try only the mutants whose name contains one of these comma-separated parts. `raft` or `paxos` selects
@@ -190,8 +184,6 @@ fn run(task: &Task) -> anyhow::Result<()> {
         Task::Observe { programs } => monitoring_test::run(&root, programs.as_deref()),
         Task::Spark { programs } => spark::run(&root, programs.as_deref()),
         Task::Bench(options) => bench::run(&root, options),
-        Task::Audience(options) => bench::read_load::run(&root, options),
-        Task::Join(options) => bench::state_sync::run(&root, options),
         Task::Simulate(options) => simulate::run(&root, options),
         Task::Mutants { name, seeds, record } => mutants::run(&root, name, *seeds, *record),
         Task::Api { write } => api::run(&root, *write),
@@ -220,20 +212,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn released_and_current_benchmark_commands_parse() {
+    fn benchmark_commands_parse() {
         Arguments::command().debug_assert();
         let parses = |line: &str| Arguments::try_parse_from(format!("xtask {line}").split(' ')).is_ok();
         for line in [
-            "bench --programs a --save b --compare c --name d",
+            "bench --programs a --name d",
             "bench --against a",
-            "audience --pairs 1 --programs a",
-            "join --keys 1 --programs a",
-            "bench read-load --pairs 1 --programs a",
-            "bench ageing --value-bytes 5000",
             "bench ratios --against a --etcd --workloads headline,lone --filled 1000 --rounds 1 --seconds 1",
         ] {
             assert!(parses(line), "{line}");
         }
-        assert!(!parses("bench --save a floor"));
+        assert!(!parses("bench --name a ratios"));
     }
 }

@@ -45,7 +45,7 @@ impl Figures {
     }
 }
 
-/// Reads a saved report, or a saved set of reports.
+/// Reads a saved report.
 pub(super) fn read(path: &Path) -> anyhow::Result<Value> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     serde_json::from_str(&text).with_context(|| format!("{} is not a saved benchmark result", path.display()))

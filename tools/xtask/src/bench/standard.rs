@@ -1,16 +1,15 @@
-//! The standard set of `quipu bench` runs on one and three nodes. The results are saved as JSON and HTML, and can be
-//! compared with an earlier set.
+//! The standard set of `quipu bench` runs on one and three nodes. The results are saved as JSON and HTML.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
 use super::network::Network;
-use super::report::{self, field};
-use super::{HEADLINE, Programs, compare, host, interleaved};
+use super::report::field;
+use super::{HEADLINE, Programs, host, interleaved};
 use crate::cleanup::CleanupGuard;
 use crate::{command, setup};
 
@@ -19,8 +18,7 @@ const NETWORK_SIZES: [&str; 2] = ["3", "1"];
 /// The name of the run with the headline workload. It comes first, on a network of its own.
 const HEADLINE_RUN: &str = "3 nodes, headline";
 
-/// The name of each other run, which starts with its number of nodes, and its arguments to `quipu bench`. Saved results are
-/// compared by name, so a run whose arguments change needs a new name.
+/// The name of each other run, which starts with its number of nodes, and its arguments to `quipu bench`.
 const RUNS: [(&str, &str); 9] = [
     ("3 nodes, put, 1 client", "--clients 1"),
     ("3 nodes, put, 64 clients", "--clients 64"),
@@ -47,23 +45,16 @@ pub(crate) struct StandardOptions {
     /// to compare the engines.
     #[arg(long, value_parser = ["raft", "paxos"])]
     engine: Option<String>,
-    /// Also write the results to this file, for a later --compare.
-    #[arg(long, value_name = "FILE")]
-    save: Option<PathBuf>,
-    /// Compare the results with those that --save wrote to this file.
-    #[arg(long, value_name = "FILE")]
-    compare: Option<PathBuf>,
     /// Do only the runs whose name contains this text.
     #[arg(long, value_name = "PART", default_value = "")]
     name: String,
     /// Instead of the standard set, compare one client's latency with that of the programs in this folder. The two
     /// builds take short turns, which shows differences of a few percent even on a noisy machine.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["save", "compare", "name"])]
+    #[arg(long, value_name = "DIR", conflicts_with = "name")]
     against: Option<PathBuf>,
 }
 
 pub(super) fn run(root: &Path, options: &StandardOptions) -> anyhow::Result<()> {
-    let earlier = options.compare.as_deref().map(report::read).transpose()?;
     let quipu = options.programs.quipu(root)?;
     let engine = options.engine.as_deref();
     if let Some(other) = &options.against {
@@ -72,24 +63,13 @@ pub(super) fn run(root: &Path, options: &StandardOptions) -> anyhow::Result<()> 
     }
     let started = Instant::now();
     let runs = CleanupGuard::scope("bench", &quipu, |folder| measure(&quipu, engine, folder, &options.name))?;
-    let rows = earlier
-        .map(|earlier| compare::rows(&earlier, &runs))
-        .unwrap_or_default();
-    let document = json!({
-        "machine": host::describe(root),
-        "engine": engine.unwrap_or("raft"),
-        "comparison": rows,
-        "runs": runs,
-    });
+    let document = json!({"machine": host::describe(root), "engine": engine.unwrap_or("raft"), "runs": runs});
     let folder = setup::target_directory(root)?.join("bench");
     std::fs::create_dir_all(&folder)?;
     let (saved, page) = (folder.join("bench.json"), folder.join("bench.html"));
-    let text = serde_json::to_string_pretty(&document)?;
-    for file in std::iter::once(&saved).chain(&options.save) {
-        std::fs::write(file, &text).with_context(|| format!("cannot write {}", file.display()))?;
-    }
-    render_html(&quipu, &saved, &page)?;
-    compare::print(&rows);
+    std::fs::write(&saved, format!("{document:#}")).with_context(|| format!("cannot write {}", saved.display()))?;
+    let mut render = Command::new(&quipu);
+    command::run(render.args(["bench", "--render"]).arg(&saved).arg("--html").arg(&page))?;
     println!("\n{} runs in {} s", runs.len(), started.elapsed().as_secs());
     println!("figures {}\npage    {}", saved.display(), page.display());
     Ok(())
@@ -99,10 +79,8 @@ pub(super) fn run(root: &Path, options: &StandardOptions) -> anyhow::Result<()> 
 /// a network.
 fn measure(quipu: &Path, engine: Option<&str>, folder: &Path, filter: &str) -> anyhow::Result<Vec<Value>> {
     let mut results = Vec::new();
-    let headline = (HEADLINE_RUN.contains(filter) && has_senders(quipu)).then(|| ("3", vec![(HEADLINE_RUN, HEADLINE)]));
-    let networks = headline
-        .into_iter()
-        .chain(NETWORK_SIZES.map(|nodes| (nodes, RUNS.to_vec())));
+    let headline = std::iter::once(("3", vec![(HEADLINE_RUN, HEADLINE)]));
+    let networks = headline.chain(NETWORK_SIZES.map(|nodes| (nodes, RUNS.to_vec())));
     for (number, (nodes, mut runs)) in networks.enumerate() {
         runs.retain(|(name, _)| node_count(name) == nodes && name.contains(filter));
         if runs.is_empty() {
@@ -123,16 +101,6 @@ fn measure(quipu: &Path, engine: Option<&str>, folder: &Path, filter: &str) -> a
     Ok(results)
 }
 
-/// Whether `quipu bench` has the options of the headline workload, which earlier programs lack.
-fn has_senders(quipu: &Path) -> bool {
-    let help = command::output_of(&quipu.to_string_lossy(), ["bench", "--help"]);
-    let has_senders = help.is_some_and(|help| help.contains("--senders"));
-    if !has_senders {
-        println!("skipping `{HEADLINE_RUN}`: this `quipu bench` has no --senders");
-    }
-    has_senders
-}
-
 fn node_count(name: &str) -> &str {
     name.split(' ').next().unwrap_or_default()
 }
@@ -148,18 +116,6 @@ fn summary(report: &Value) -> String {
         field(report, "/processes/0/written_per_transaction"),
         field(report, "/processes/0/cpu_us_per_transaction"),
     )
-}
-
-fn render_html(quipu: &Path, saved: &Path, page: &Path) -> anyhow::Result<()> {
-    let mut command = Command::new(quipu);
-    command.args(["bench", "--render"]).arg(saved).arg("--html").arg(page);
-    command.stdin(Stdio::null()).stderr(Stdio::null());
-    ensure!(
-        command::succeeds(&mut command)?,
-        "`{}` failed",
-        command::display(&command)
-    );
-    Ok(())
 }
 
 #[cfg(test)]
@@ -196,8 +152,6 @@ echo '{}'
                 programs: Some(folder.path().to_owned()),
             },
             engine: Some("paxos".to_owned()),
-            save: None,
-            compare: None,
             against: None,
             name: "3 nodes, put".to_owned(),
         };
