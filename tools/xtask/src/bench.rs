@@ -18,6 +18,7 @@ mod report;
 mod restart;
 mod rules;
 mod standard;
+mod usage;
 mod witness;
 
 use std::num::NonZeroU64;

@@ -11,8 +11,9 @@ use anyhow::{Context, ensure};
 use quipu_testkit::{Process, reserve_address};
 
 use super::network::Network;
-use super::nodes::{Nodes, cpu_seconds};
+use super::nodes::Nodes;
 use super::report::{Figures, Metric, field, median};
+use super::usage::cpu_seconds;
 use super::{Programs, http};
 use crate::cleanup::CleanupGuard;
 

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, ensure};
 use quipu_testkit::{PostgresServer, Process};
 
-use super::archive::measure;
 use super::network::{Network, PATIENCE};
 use super::nodes::Nodes;
 use super::report::{Figures, median};
+use super::usage::measure;
 use super::{Programs, http};
 use crate::cleanup::CleanupGuard;
 use crate::setup;

@@ -4,13 +4,14 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use procfs::process::{Process, Stat};
+use procfs::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::http;
 use super::network::{Network, PATIENCE};
 use super::report::field;
+use super::usage::cpu_seconds;
 
 /// Short, because a process's counters disappear with it, and the last reading must come after its last flush.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -116,12 +117,6 @@ impl Nodes {
         heights.dedup();
         matches!(heights.as_slice(), [Some(_)])
     }
-}
-
-/// The user and system time of a process.
-pub(super) fn cpu_seconds(stat: &Stat) -> anyhow::Result<f64> {
-    let ticks = u32::try_from(stat.utime.saturating_add(stat.stime)).context("the process ran too long")?;
-    Ok(f64::from(ticks) / f64::from(u32::try_from(procfs::ticks_per_second())?))
 }
 
 fn usage(process: &Process) -> Option<Usage> {

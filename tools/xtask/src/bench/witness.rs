@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, ensure};
 use quipu_testkit::{Process, reserve_address};
 
-use super::archive::{measure, size_of_tree};
 use super::network::{Network, patient_timeout};
-use super::nodes::{Nodes, cpu_seconds};
+use super::nodes::Nodes;
 use super::report::{Figures, field};
+use super::usage::{cpu_seconds, measure, size_of_tree};
 use super::{Programs, http};
 use crate::cleanup::CleanupGuard;
 
