@@ -1,6 +1,5 @@
 //! Backup verification: each kind of corruption is detected and reported with its file, and a valid backup can be
 //! copied.
-#![cfg(feature = "store")]
 
 use std::fs;
 use std::path::{Path, PathBuf};

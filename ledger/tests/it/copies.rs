@@ -1,6 +1,5 @@
 //! Verification of whole data directories that are truncated, from another network, inconsistent or corrupt. Each case
 //! has its own finding, and none panics.
-#![cfg(feature = "store")]
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! Every decoder of the crate on random and on mutated bytes: never a panic, and what is accepted is canonical.
-#![cfg(feature = "store")]
 
 use std::fmt::Debug;
 use std::sync::OnceLock;

@@ -1,7 +1,6 @@
 //! Forged membership changes. Each forgery is signed with the keys that the attacker has, and stored as a node would
 //! store it. Both the verifier and the independent Python verifier must find the first invalid block from the genesis
 //! alone.
-#![cfg(feature = "store")]
 
 use std::path::Path;
 

@@ -1,5 +1,4 @@
 //! Comparison of two chains of one network: where they diverge, and which nodes that proves to have equivocated.
-#![cfg(feature = "store")]
 
 use quipu_crypto::id::{Height, Slot, Term};
 use quipu_ledger::block::Block;

@@ -1,5 +1,4 @@
 //! Scans of the state, the key history and the state journal, compared with a map that is kept for every height.
-#![cfg(feature = "store")]
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,4 @@
 //! What each verification level detects, and resuming an interrupted verification.
-#![cfg(feature = "store")]
 
 use std::fs::{Permissions, set_permissions};
 use std::io::{BufRead, BufReader};

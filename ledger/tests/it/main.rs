@@ -13,13 +13,7 @@
 )]
 
 // Fixtures and harnesses.
-#[cfg(feature = "store")]
-mod aged;
-#[cfg(feature = "store")]
 mod chain;
-mod fixture;
-mod generated;
-#[cfg(feature = "store")]
 mod lies;
 mod model;
 mod python;
@@ -52,3 +46,5 @@ mod store;
 mod tampering;
 mod vectors;
 mod witness;
+
+use quipu_fixtures::{aged, fixture, generated};

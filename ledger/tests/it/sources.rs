@@ -1,5 +1,4 @@
 //! Chains read as a plain sequence of blocks: they are verified like a store, and can be imported into one.
-#![cfg(feature = "store")]
 
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_ledger::block::Block;

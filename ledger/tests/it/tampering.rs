@@ -1,5 +1,4 @@
 //! Every kind of stored record changed, removed, swapped and added: verification detects it and reports its location.
-#![cfg(feature = "store")]
 
 use std::path::Path;
 

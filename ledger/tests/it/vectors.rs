@@ -2,7 +2,6 @@
 //! them with the file.
 //!
 //! `UPDATE_VECTORS=1 cargo test --release -p quipu-ledger --test it vectors` writes the file: only for a new format.
-#![cfg(feature = "store")]
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};

@@ -96,7 +96,6 @@ fn cosignatures_that_were_never_decoded_are_checked_too() {
     }
 }
 
-#[cfg(feature = "store")]
 #[test]
 fn header_batches_extend_a_tip_without_earlier_headers() {
     use quipu_crypto::id::Term;

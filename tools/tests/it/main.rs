@@ -9,16 +9,6 @@
 )]
 
 // Fixtures and harnesses.
-#[expect(unexpected_cfgs, reason = "it names a feature of the ledger")]
-#[path = "../../../ledger/tests/it/fixture/mod.rs"]
-mod fixture;
-#[allow(
-    clippy::cast_possible_truncation,
-    unreachable_pub,
-    reason = "it is written for the ledger's tests"
-)]
-#[path = "../../../ledger/tests/it/generated/mod.rs"]
-mod generated;
 #[path = "../run/lie.rs"]
 mod lie;
 mod load;
@@ -88,3 +78,5 @@ mod usage;
 mod verifiers;
 mod verify;
 mod witness;
+
+use quipu_fixtures::{fixture, generated};

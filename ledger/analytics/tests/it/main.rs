@@ -5,18 +5,10 @@
     clippy::indexing_slicing,
     clippy::panic,
     clippy::unwrap_used,
-    unexpected_cfgs,
     unreachable_pub,
     reason = "test code: a panic is a test failure"
 )]
 
-// Fixtures.
-#[path = "../../../tests/it/fixture/mod.rs"]
-mod fixture;
-#[path = "../../../tests/it/generated/mod.rs"]
-mod generated;
-#[path = "../../../tests/it/linked/harness/mod.rs"]
-mod harness;
-
-// Tests.
 mod audit;
+
+use quipu_fixtures::{fixture, generated};

@@ -12,11 +12,6 @@
 )]
 
 // Fixtures and harnesses.
-#[expect(unexpected_cfgs, reason = "it names a feature of the ledger")]
-#[path = "../../../tests/it/fixture/mod.rs"]
-mod fixture;
-#[path = "../../../tests/it/generated/mod.rs"]
-mod generated;
 mod harness;
 mod memory;
 mod parts;
@@ -32,3 +27,5 @@ mod s3_answers;
 mod s3_faults;
 mod storage_faults;
 mod writers;
+
+use quipu_fixtures::{fixture, generated};

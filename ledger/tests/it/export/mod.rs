@@ -1,5 +1,4 @@
 //! Tests of chain exports: writing, reading and verifying.
-#![cfg(feature = "store")]
 
 mod format;
 use crate::fixture;

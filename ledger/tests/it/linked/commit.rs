@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quipu_crypto::id::TimeMs;
+use quipu_fixtures::linked::{FUNDS, Ledger, decide, finish, intent, leg, pay, signed, swap};
 use quipu_ledger::asset::AssetAction;
 use quipu_ledger::codec;
 use quipu_ledger::governance::GovernanceAction;
@@ -14,7 +15,6 @@ use quipu_ledger::limits::{MAX_INTENT_BYTES, MAX_INTENT_OPERATIONS, MAX_KEY_BYTE
 use quipu_ledger::operation::Condition;
 use quipu_ledger::step::{Authority, Step};
 
-use super::harness::{FUNDS, Ledger, decide, finish, intent, leg, pay, signed, swap};
 use crate::fixture::{put, require};
 use crate::generated::chain::{grant, instruct};
 use crate::generated::names::*;

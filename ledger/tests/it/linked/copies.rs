@@ -1,5 +1,6 @@
 //! Copies of a linked ledger: reopened stores, snapshots, exports and chain contexts.
 
+use quipu_fixtures::linked::{Ledger, SPREAD, pay, swap};
 use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::recorded::ChainContext;
 use quipu_ledger::shard::MoveKind::{Freeze, Receive};
@@ -9,7 +10,6 @@ use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store};
 use quipu_ledger::transfer;
 use quipu_ledger::verify::{self, VerifyOptions};
 
-use super::harness::{Ledger, SPREAD, pay, swap};
 use super::moves::Move;
 use crate::fixture::put;
 use crate::generated::names::*;

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::TestRunner;
+use quipu_fixtures::linked::{Ledger, Options, SPREAD, Simulation};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::governance::{Approved, GovernanceRequest, SYSTEM_NAMESPACE};
@@ -19,7 +20,6 @@ use quipu_ledger::system::system_key;
 use quipu_testkit::by_tier;
 use serde::Serialize;
 
-use super::harness::{Ledger, Options, SPREAD, Simulation};
 use crate::generated::names::{CAROL, namespace, put_bytes};
 
 /// Gives `bytes` to every decoder. What one accepts must be what it would write.

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Mutex;
 
+use quipu_fixtures::linked::{Ledger, SPREAD, decide, intent, leg, pay, swap};
 use quipu_ledger::execute::{GovernedView, ReplayKey, Sequential, StateView, execute_governed};
 use quipu_ledger::governance::{GovernanceAction, Level, SYSTEM_NAMESPACE};
 use quipu_ledger::intent::Decision;
@@ -11,7 +12,6 @@ use quipu_ledger::shard::{BucketSet, MoveKind, MoveStep, Ring, ShardRecord};
 use quipu_ledger::state::{DigestMode, PriorValue, StateKey};
 use quipu_ledger::step::Step;
 
-use super::harness::{Ledger, SPREAD, decide, intent, leg, pay, swap};
 use crate::fixture::{self, put};
 use crate::generated::maps::Maps;
 use crate::generated::names::*;

@@ -1,5 +1,6 @@
 //! Adding, advancing and removing links.
 
+use quipu_fixtures::linked::{Forger, Ledger, decide, finish, swap};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{GovernanceAction, Level};
 use quipu_ledger::intent::Decision::Abort;
@@ -11,7 +12,6 @@ use quipu_ledger::step::{Authority, Step};
 use quipu_ledger::system::system_key;
 use serde_bytes::ByteBuf;
 
-use super::harness::{Forger, Ledger, decide, finish, swap};
 use crate::generated::names::CAROL;
 
 /// The home ledger, and a ledger that has prepared an intent which home has aborted.

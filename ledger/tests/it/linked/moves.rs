@@ -1,5 +1,8 @@
 //! Moving a bucket from one ledger to another.
 
+use quipu_fixtures::linked::{
+    Ledger, SPREAD, Verdict, carrying, decide, finish, intent, leg, next_move, shard, stored, take_turn,
+};
 use quipu_ledger::codec;
 use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::intent::Decision;
@@ -8,9 +11,6 @@ use quipu_ledger::operation::Operation;
 use quipu_ledger::shard::MoveKind::{Close, Freeze, Receive, Ship};
 use quipu_ledger::shard::{Batch, Bucket, MoveKind, MoveStep, Ring, stored_key};
 
-use super::harness::{
-    Ledger, SPREAD, Verdict, carrying, decide, finish, intent, leg, next_move, shard, stored, take_turn,
-};
 use crate::fixture::put;
 use crate::generated::names::*;
 use crate::policies::spec::{assert_same_replay, has_python};

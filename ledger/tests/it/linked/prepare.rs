@@ -1,5 +1,6 @@
 //! When a ledger prepares or refuses an intent, and what its locks prevent.
 
+use quipu_fixtures::linked::{FUNDS, Ledger, SPREAD, intent, leg, pay, signed, swap};
 use quipu_ledger::asset::{Account, AssetAction, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{GovernanceAction, SYSTEM_NAMESPACE};
@@ -11,7 +12,6 @@ use quipu_ledger::policy::Policy;
 use quipu_ledger::shard::{BucketSet, Ring};
 use quipu_ledger::step::Step;
 
-use super::harness::{FUNDS, Ledger, SPREAD, intent, leg, pay, signed, swap};
 use crate::fixture::{self, delete, put, require};
 use crate::generated::chain::{grant, instruct};
 use crate::generated::names::*;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::NetworkId;
+use quipu_fixtures::linked::{Ledger, SPREAD, intent, leg, stored};
 use quipu_ledger::governance::{GovernanceAction, SYSTEM_NAMESPACE};
 use quipu_ledger::limits::MAX_SHARDED_VALUE_BYTES;
 use quipu_ledger::operation::{Condition, Operation};
@@ -17,7 +18,6 @@ use quipu_ledger::shard::{
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_key;
 
-use super::harness::{Ledger, SPREAD, intent, leg, stored};
 use crate::fixture::put;
 use crate::generated::names::*;
 

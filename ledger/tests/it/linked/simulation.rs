@@ -1,9 +1,9 @@
-//! Runs of the [simulation](super::harness::Simulation). `QUIPU_SEEDS` sets the number of seeds, and `QUIPU_FIRST_SEED`
+//! Runs of the [simulation](quipu_fixtures::linked::Simulation). `QUIPU_SEEDS` sets the number of seeds, and `QUIPU_FIRST_SEED`
 //! the first one.
 
+use quipu_fixtures::linked::{Coverage, Options, Simulation, Split};
 use quipu_testkit::{by_tier, first_seed, number};
 
-use super::harness::{Coverage, Options, Simulation, Split};
 use crate::policies::spec::{assert_same_replay, has_python};
 
 /// How many further seeds may run until every required event has happened.

@@ -1,5 +1,6 @@
 //! Locks and intents at level 4: a prepared intent can always finish, and no new one can obstruct the issuer, Carol.
 
+use quipu_fixtures::linked::{FUNDS, Ledger, Verdict, decide, finish, intent, leg, pay, swap};
 use quipu_ledger::asset::{AssetAction, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::intent::Decision::Commit;
@@ -10,7 +11,6 @@ use super::assert_verifiers_agree;
 use crate::generated::chain::instruct;
 use crate::generated::level_4::*;
 use crate::generated::names::*;
-use crate::linked::harness::{FUNDS, Ledger, Verdict, decide, finish, intent, leg, pay, swap};
 use crate::policies::store_chain::instruction_id;
 
 /// A ledger with controls, and the home of its intents.

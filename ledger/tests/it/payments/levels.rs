@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quipu_fixtures::linked::{Ledger, intent, leg, pay, swap};
 use quipu_ledger::asset::{self, Instruction};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{GovernanceAction, Level};
@@ -13,7 +14,6 @@ use super::assert_verifiers_agree;
 use crate::generated::chain::instruct;
 use crate::generated::level_4::*;
 use crate::generated::names::*;
-use crate::linked::harness::{Ledger, intent, leg, pay, swap};
 
 #[test]
 fn the_new_actions_are_malformed_below_level_4_and_in_every_leg() {

@@ -1,15 +1,14 @@
 //! Protocol level 4 and statements. The model of the asset rules is in `policies`.
-#![cfg(feature = "store")]
 
 mod intents;
 mod levels;
 mod statements;
 mod vectors;
 
+use quipu_fixtures::linked::Ledger;
 use quipu_ledger::transfer;
 use quipu_ledger::verify::VerifyOptions;
 
-use crate::linked::harness::Ledger;
 use crate::policies::spec::{assert_same_replay, has_python};
 
 /// Asserts that both verifiers replay the ledgers to the same results. A [`Ledger`] has already compared serial and

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use quipu_crypto::id::{Height, TimeMs};
+use quipu_fixtures::linked::{Ledger, intent, leg, pay};
 use quipu_ledger::asset::{AssetAction, PostingKind, RecordKey, StatementFilter, StatementLine};
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Namespace, Operation, Version};
@@ -17,7 +18,6 @@ use crate::fixture::{self, delete, put};
 use crate::generated::chain::instruct;
 use crate::generated::level_4::*;
 use crate::generated::names::*;
-use crate::linked::harness::{Ledger, intent, leg, pay};
 use crate::policies::store_chain::{balance_key, copy_of, download_from, instruction_id, small};
 
 const DAY_MS: u64 = 86_400_000;

@@ -5,6 +5,7 @@
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{NetworkId, TimeMs};
+use quipu_fixtures::linked::Ledger;
 use quipu_ledger::asset::{
     self, Account, AccountStatus, Amount, AssetAction, AssetDefinition, Instruction, Payment, RecordKey,
 };
@@ -16,7 +17,6 @@ use serde_json::{Value, json};
 use crate::generated::chain::{encoded, instruct};
 use crate::generated::level_4::*;
 use crate::generated::names::*;
-use crate::linked::harness::Ledger;
 use crate::policies::spec_vectors::{MAX_AMOUNT, assert_unchanged, assert_verifier_agrees, example, reading, rejected};
 use crate::policies::store_chain::instruction_id;
 

@@ -1,6 +1,5 @@
 //! Copies in which the voters broke a rule and then made every hash and signature anew. Both verifiers must refuse
 //! them, and name the transaction.
-#![cfg(feature = "store")]
 
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::block::HEADER_VERSION;

@@ -1,5 +1,4 @@
 //! A store on an upgraded chain: execution, reads of computed values and details, and the record of the level.
-#![cfg(feature = "store")]
 
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{AssetAction, RecordKey};

@@ -1,5 +1,4 @@
 //! Fixture: a stored chain that can be upgraded, reopened, copied and restored from a snapshot.
-#![cfg(feature = "store")]
 
 use std::path::Path;
 

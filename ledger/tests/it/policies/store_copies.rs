@@ -1,5 +1,4 @@
 //! Copies of an upgraded chain: snapshots, backups, exports and imports, and their verification.
-#![cfg(feature = "store")]
 
 use std::os::unix::fs::PermissionsExt;
 

@@ -6,7 +6,6 @@
 //!
 //! `QUIPU_POWER_CUT_EVERY=1` tests torn and scattered writes at every boundary instead of a sample, and
 //! `QUIPU_POWER_CUT_SEED` selects other torn writes. A failing image is kept.
-#![cfg(feature = "store")]
 
 use crate::model;
 

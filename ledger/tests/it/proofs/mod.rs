@@ -1,5 +1,4 @@
 //! State proofs: at every height, exactly the contents of a reference map can be proven.
-#![cfg(feature = "store")]
 
 use crate::chain;
 mod forgery;

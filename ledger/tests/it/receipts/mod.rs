@@ -1,5 +1,4 @@
 //! Verification of receipts and evidence by a light client.
-#![cfg(feature = "store")]
 
 use crate::chain;
 mod evidence;

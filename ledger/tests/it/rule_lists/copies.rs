@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quipu_fixtures::linked::{Ledger, rule, set_rules};
 use quipu_ledger::operation::Version;
 use quipu_ledger::recorded::ChainContext;
 use quipu_ledger::result::Outcome;
@@ -13,7 +14,6 @@ use super::{FAILED, PASS, ledger};
 use crate::fixture::put;
 use crate::generated::names::*;
 use crate::linked::copies::assert_copies_continue;
-use crate::linked::harness::{Ledger, rule, set_rules};
 use crate::payments::assert_verifiers_agree;
 use crate::policies::spec::{has_python, verify};
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quipu_fixtures::linked::{Ledger, random_list};
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::rule_list::{DryRun, DryRunInput, RULES_PREFIX, RuleList, dry_run};
@@ -11,7 +12,6 @@ use quipu_testkit::by_tier;
 use super::{FAILED, PASS, UNDECLARED};
 use crate::fixture::member_key;
 use crate::generated::traffic::Traffic;
-use crate::linked::harness::{Ledger, random_list};
 
 fn predict(ledger: &Ledger, sender: u8, operations: &[Operation], declare_reads: bool) -> DryRun {
     let (chain, key) = (&ledger.chain, member_key(sender).public());

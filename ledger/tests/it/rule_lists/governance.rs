@@ -1,5 +1,6 @@
 //! The request that sets a rule list: its level, its checks, and when it takes effect.
 
+use quipu_fixtures::linked::{Ledger, Verdict, rule, set_rules};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{Approved, GovernanceRequest, Level, SYSTEM_NAMESPACE};
 use quipu_ledger::operation::Operation;
@@ -8,7 +9,6 @@ use quipu_ledger::rule_list::{NamedRule, RuleList};
 use super::{FAILED, PASS, ledger, replay_in_full_tier};
 use crate::fixture::{delete, put};
 use crate::generated::names::*;
-use crate::linked::harness::{Ledger, Verdict, rule, set_rules};
 
 const MALFORMED: Verdict = Err("malformed");
 

@@ -1,5 +1,6 @@
 //! Rules in intents and in sharded namespaces.
 
+use quipu_fixtures::linked::{Ledger, SPREAD, Verdict, decide, declare, finish, intent, leg, rule, set_rules};
 use quipu_ledger::governance::Level;
 use quipu_ledger::intent::Decision::Commit;
 use quipu_ledger::intent::SignedIntent;
@@ -11,7 +12,6 @@ use quipu_ledger::step::Step;
 use super::{FAILED, PASS, UNDECLARED, replay_in_full_tier};
 use crate::fixture::{delete, put, require};
 use crate::generated::names::*;
-use crate::linked::harness::{Ledger, SPREAD, Verdict, decide, declare, finish, intent, leg, rule, set_rules};
 use crate::linked::moves::Move;
 
 /// A ledger at level 5, and the home of its intents, which stays at level 3.

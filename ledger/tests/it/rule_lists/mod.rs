@@ -1,5 +1,4 @@
 //! Protocol level 5: application rules in execution, compared with the independent verifier.
-#![cfg(feature = "store")]
 
 mod copies;
 mod dry_run;
@@ -11,12 +10,12 @@ mod reads;
 mod vectors;
 mod writes;
 
+use quipu_fixtures::linked::{Ledger, Verdict};
 use quipu_ledger::governance::Level;
 use quipu_ledger::operation::Operation;
 use quipu_testkit::by_tier;
 
 use crate::generated::names::ALICE;
-use crate::linked::harness::{Ledger, Verdict};
 use crate::payments::assert_verifiers_agree;
 
 const PASS: Verdict = Ok(());

@@ -1,6 +1,7 @@
 //! Rules in an assets namespace. Carol is the issuer of EUR.
 
 use quipu_crypto::id::TimeMs;
+use quipu_fixtures::linked::{FUNDS, Ledger, declare, intent, leg, pay, rule, set_rules};
 use quipu_ledger::asset::{Account, Amount, AssetAction, AssetDefinition, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::governance::GovernanceAction;
@@ -15,7 +16,6 @@ use crate::fixture::put;
 use crate::generated::chain::instruct;
 use crate::generated::level_4::*;
 use crate::generated::names::*;
-use crate::linked::harness::{FUNDS, Ledger, declare, intent, leg, pay, rule, set_rules};
 
 fn hold(units: u128) -> AssetAction {
     AssetAction::Hold {

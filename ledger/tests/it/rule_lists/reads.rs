@@ -1,5 +1,6 @@
 //! The values that rules read: how a transaction declares them, what they cost, and what a failed read does.
 
+use quipu_fixtures::linked::{SPREAD, rule, set_rules};
 use quipu_ledger::execute::{
     ExecuteError, GovernedView, ReplayKey, RuleCache, Sequential, StateView, execute_governed,
 };
@@ -14,7 +15,6 @@ use crate::fixture::{delete, put, require};
 use crate::generated::maps::Maps;
 use crate::generated::names::*;
 use crate::generated::threads::Threads;
-use crate::linked::harness::{SPREAD, rule, set_rules};
 
 #[test]
 fn a_rule_reads_only_named_keys_as_the_earlier_operations_left_them() {

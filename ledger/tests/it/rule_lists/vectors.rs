@@ -4,6 +4,7 @@
 //! to add examples: the existing ones stand for chains that users have.
 
 use quipu_crypto::hash::Context;
+use quipu_fixtures::linked::{Ledger, pay, rule, set_rules};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{GovernanceRequest, Level};
 use quipu_ledger::operation::Condition::Present;
@@ -14,7 +15,6 @@ use super::expressions::{evaluated, run_script};
 use super::{FAILED, PASS, UNDECLARED, assert_block};
 use crate::fixture::{START, delete, put, require};
 use crate::generated::chain::encoded;
-use crate::linked::harness::{Ledger, pay, rule, set_rules};
 use crate::policies::spec::has_python;
 use crate::policies::spec_vectors::{assert_unchanged, assert_verifier_agrees, example, rejected, vectors_path};
 

@@ -1,6 +1,7 @@
 //! Which rules check a put or a delete, what they see, and which checks come before them.
 
 use quipu_crypto::id::TimeMs;
+use quipu_fixtures::linked::{pay, rule, set_rules};
 use quipu_ledger::operation::Condition;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::rule_list::NamedRule;
@@ -8,7 +9,6 @@ use quipu_ledger::rule_list::NamedRule;
 use super::{FAILED, PASS, assert_block, ledger, replay_in_full_tier};
 use crate::fixture::{delete, put, require};
 use crate::generated::names::*;
-use crate::linked::harness::{pay, rule, set_rules};
 
 #[test]
 fn the_first_matching_rule_that_is_not_true_refuses_the_whole_transaction() {

@@ -1,5 +1,4 @@
 //! State sync of a store from honest and Byzantine peers, with interruptions.
-#![cfg(feature = "store")]
 
 mod archived;
 use crate::chain;

@@ -1,5 +1,4 @@
 //! The store: the log, what is derived from it, reads, restarts, crashes and damage, against the naive model.
-#![cfg(feature = "store")]
 
 use crate::model;
 

@@ -3,16 +3,6 @@
 //! The chain grows in stages. After each, the release imports all of it, while today's node executes the new blocks on
 //! the store that it has kept, after a [`Disturbance`]. Then both nodes get the same requests.
 
-#[expect(unexpected_cfgs, reason = "it names a feature of the ledger")]
-#[path = "../../../../ledger/tests/it/fixture/mod.rs"]
-mod fixture;
-#[allow(
-    clippy::cast_possible_truncation,
-    unreachable_pub,
-    reason = "it is written for the ledger's tests"
-)]
-#[path = "../../../../ledger/tests/it/generated/mod.rs"]
-mod generated;
 mod node;
 mod workload;
 

@@ -1,5 +1,8 @@
 //! Chains with links, intents and shards get the verifier's verdict.
 
+use quipu_fixtures::linked::{
+    Ledger, Options, SPREAD, Simulation, carrying, decide, intent, leg, next_move, pay, shard, stored, swap, take_turn,
+};
 use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::intent::Decision;
 use quipu_ledger::result::Outcome;
@@ -9,9 +12,6 @@ use quipu_testkit::{by_tier, first_seed};
 
 use super::Stored;
 use crate::generated::names::{ALICE, CAROL, name};
-use crate::harness::{
-    Ledger, Options, SPREAD, Simulation, carrying, decide, intent, leg, next_move, pay, shard, stored, swap, take_turn,
-};
 
 #[test]
 fn simulated_chains_have_no_findings() {

@@ -1,5 +1,6 @@
 //! Chains with the actions of level 4 get the verifier's verdict.
 
+use quipu_fixtures::linked::Ledger;
 use quipu_ledger::governance::{GovernanceAction, Level};
 use quipu_ledger::result::Outcome;
 use quipu_testkit::by_tier;
@@ -7,7 +8,6 @@ use quipu_testkit::by_tier;
 use super::Stored;
 use crate::generated::level_4::{close, freeze, nominate, refund, take_over};
 use crate::generated::names::{ALICE, BOB, CAROL, namespace};
-use crate::harness::Ledger;
 
 /// The ledger's own tests show that these seeds reach every action and every new detail.
 #[test]

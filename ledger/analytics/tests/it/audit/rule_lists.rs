@@ -1,5 +1,6 @@
 //! Chains with application rules get the verifier's verdict.
 
+use quipu_fixtures::linked::{Ledger, intent, leg};
 use quipu_ledger::governance::Level;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::step::Step;
@@ -9,7 +10,6 @@ use super::Stored;
 use crate::fixture::put;
 use crate::generated::chain::ExportedChain;
 use crate::generated::names::{ALICE, CAROL};
-use crate::harness::{Ledger, intent, leg};
 
 /// The ledger's own tests replay the same chains with `verify.py`.
 #[test]

@@ -6,6 +6,7 @@ use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::TimeMs;
+use quipu_fixtures::linked::{Ledger, Options, SPREAD, Simulation};
 use quipu_ledger::asset::{self, AssetAction, AssetDefinition, Balance, RecordKey};
 use quipu_ledger::policy::Owner;
 use quipu_ledger::result::Outcome;
@@ -16,7 +17,6 @@ use super::{NewTables, Tables, batch, binary, mirror, position};
 use crate::fixture::{delete, put};
 use crate::generated::chain::instruct;
 use crate::generated::names::{ALICE, BOB, CAROL, account, member, name, payment, put_bytes};
-use crate::harness::{Ledger, Options, SPREAD, Simulation};
 
 pub fn check_all(new: NewTables<'_>) {
     random_payments_give_the_ledgers_balances(new);

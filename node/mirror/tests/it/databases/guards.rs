@@ -2,13 +2,13 @@
 
 use std::{fs, thread};
 
+use quipu_fixtures::linked::{Ledger, SPREAD, pay};
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_mirror::MirrorError;
 
 use super::{NewTables, Tables, assert_fails, batch, mirror, position};
 use crate::fixture::put;
 use crate::generated::names::ALICE;
-use crate::harness::{Ledger, SPREAD, pay};
 
 pub fn check_all(new: NewTables<'_>) {
     let chain = chain();

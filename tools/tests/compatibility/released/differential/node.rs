@@ -10,6 +10,7 @@ use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody, Syn
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key_file;
+use quipu_fixtures::fixture;
 use quipu_ledger::codec;
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Node;
@@ -18,7 +19,6 @@ use quipu_ledger::store::{LogChange, Store};
 use quipu_testkit::{Process, wait_for};
 use tokio::runtime::Runtime;
 
-use super::fixture;
 use super::workload::Workload;
 use crate::released::network::Version;
 use crate::run::network::Network;

@@ -2,6 +2,10 @@
 
 use quipu_client::protocol::{Consistency, RequestBody};
 use quipu_crypto::id::{Height, Incarnation};
+use quipu_fixtures::fixture;
+use quipu_fixtures::generated::chain::ExportedChain;
+use quipu_fixtures::generated::names::{ALICE, CAROL, namespace, put_bytes};
+use quipu_fixtures::generated::traffic::Traffic;
 use quipu_ledger::export::ExportWriter;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::proof::StateQuery;
@@ -10,10 +14,6 @@ use quipu_ledger::state::StateKey;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::fixture;
-use super::generated::chain::ExportedChain;
-use super::generated::names::{ALICE, CAROL, namespace, put_bytes};
-use super::generated::traffic::Traffic;
 use crate::run::daemon::free_address;
 
 /// The number of shapes in [`key`].
