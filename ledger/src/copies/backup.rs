@@ -218,7 +218,7 @@ impl BackupManifest {
             }
             copy.sync_all().map_err(io_error_at(&to))?;
         }
-        sync_dir(data)?;
+        atomic_file::sync_dir(data).map_err(io_error_at(data))?;
         if read_store_summary(data)? != self.standing {
             return Err(BackupError::WrongStore { dir: dir.to_owned() });
         }
@@ -292,10 +292,6 @@ fn file_lengths(dir: &Path) -> Result<BTreeMap<String, u64>, BackupError> {
 fn is_out_of_space(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
-}
-
-fn sync_dir(dir: &Path) -> Result<(), BackupError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error_at(dir))
 }
 
 fn io_error_at(path: &Path) -> impl FnOnce(io::Error) -> BackupError + use<> {

@@ -56,9 +56,17 @@ pub fn write(path: &Path, bytes: &[u8], options: WriteOptions<'_>) -> io::Result
     written.inspect_err(|_| drop(fs::remove_file(temporary)))?;
     if options.durability == SyncMode::Full {
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        File::open(dir.unwrap_or(Path::new(".")))?.sync_all()?;
+        sync_dir(dir.unwrap_or(Path::new(".")))?;
     }
     Ok(())
+}
+
+/// Fsyncs a directory, so that the files created, renamed or removed in it survive a power cut.
+///
+/// # Errors
+/// If the directory cannot be opened or fsynced.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 /// Fsyncs an output directory that the user has chosen, if that is possible. CIFS and some FUSE file systems do not
@@ -73,7 +81,7 @@ pub fn sync_dir_if_possible(dir: &Path) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
     /// Some systems refuse to fsync a read-only descriptor with this error, which has no `ErrorKind`.
     const EBADF: i32 = 9;
-    match File::open(Path::new(".").join(dir)).and_then(|dir| dir.sync_all()) {
+    match sync_dir(&Path::new(".").join(dir)) {
         Err(error) if matches!(error.kind(), InvalidInput | Unsupported | PermissionDenied) => Ok(()),
         Err(error) if error.raw_os_error() == Some(EBADF) => Ok(()),
         synced => synced,

@@ -179,7 +179,7 @@ pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &NewConfig
         .write(&dir.join(PUBLIC_FILE))
         .map_err(|error| InitError::Public(error.to_string()))?;
     write_new(&dir.join(CONFIG_FILE), &config.text)?;
-    sync_dir(dir)?;
+    atomic_file::sync_dir(dir).map_err(file_error(dir))?;
     Ok(public)
 }
 
@@ -218,7 +218,7 @@ pub fn adopt_next_key(dir: &Path) -> Result<(), InitError> {
             _ => {}
         }
     }
-    sync_dir(dir)
+    atomic_file::sync_dir(dir).map_err(file_error(dir))
 }
 
 /// The default listen address of a node that is reached at `address`: its port on every interface, or only on loopback
@@ -285,25 +285,16 @@ fn write_incarnation(data: &Path, incarnation: Incarnation, used: bool) -> Resul
     };
     let text = toml::to_string(&file).unwrap_or_default();
     let path = data.join(INCARNATION_FILE);
-    atomic_file::write(&path, text.as_bytes(), WriteOptions::default())
-        .map_err(|source| InitError::File { path, source })
+    atomic_file::write(&path, text.as_bytes(), WriteOptions::default()).map_err(file_error(&path))
 }
 
 fn write_new(path: &Path, text: &str) -> Result<(), InitError> {
-    let io_error = |source| InitError::File {
-        path: path.to_owned(),
-        source,
-    };
-    let mut file = File::create_new(path).map_err(io_error)?;
-    file.write_all(text.as_bytes())
-        .and_then(|()| file.sync_all())
-        .map_err(io_error)
+    let mut file = File::create_new(path).map_err(file_error(path))?;
+    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
+    written.map_err(file_error(path))
 }
 
-fn sync_dir(dir: &Path) -> Result<(), InitError> {
-    let io_error = |source| InitError::File {
-        path: dir.to_owned(),
-        source,
-    };
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error)
+fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> InitError {
+    let path = path.to_owned();
+    |source| InitError::File { path, source }
 }

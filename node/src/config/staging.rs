@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-use quipu_ledger::atomic_file::{self, WriteOptions};
+use quipu_ledger::atomic_file::{self, WriteOptions, sync_dir};
 use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid};
 
 const STAGING_DIR: &str = ".quipu-unfinished";
@@ -107,7 +107,7 @@ impl Staging {
             self.rename(&self.staged(&entry), &self.dir.join(&entry), &entry)?;
         }
         for parent in self.created.iter().filter_map(|created| created.parent()) {
-            sync(&Path::new(".").join(parent))?;
+            sync_dir(&Path::new(".").join(parent))?;
         }
         Ok(())
     }
@@ -148,7 +148,7 @@ impl Staging {
     /// Renames `entry` and syncs its directory, so that renames reach the disk in order.
     fn rename(&self, from: &Path, to: &Path, entry: &Path) -> io::Result<()> {
         fs::rename(from, to)?;
-        sync(self.dir.join(entry).parent().unwrap_or(&self.dir))
+        sync_dir(self.dir.join(entry).parent().unwrap_or(&self.dir))
     }
 
     /// Rolls back a publication that did not reach its marker, and removes the staging directories.
@@ -190,7 +190,7 @@ impl Staging {
         }
         // Remove the plan first. With a plan present, deleted staged entries would look as if they had been published.
         fs::remove_file(plan_file)?;
-        sync(&self.path)
+        sync_dir(&self.path)
     }
 }
 
@@ -259,10 +259,6 @@ fn remove_tree(dir: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
-}
-
-fn sync(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }
 
 fn already_exists(path: &Path) -> io::Error {

@@ -88,8 +88,7 @@ impl WitnessStore {
             TryLockError::Error(error) => cannot("lock", &path)(error),
         })?;
         // The last process may have died between renaming `head` and making that durable.
-        let synced = File::open(dir).and_then(|dir| dir.sync_all());
-        synced.map_err(cannot("fsync", dir))?;
+        atomic_file::sync_dir(dir).map_err(cannot("fsync", dir))?;
         let store = Self {
             tip: restore_tip(dir, &headers, witness)?,
             dir: dir.to_owned(),

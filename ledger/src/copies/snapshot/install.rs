@@ -10,6 +10,7 @@ use std::path::Path;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{StateSyncError, file_error};
+use crate::storage::atomic_file::sync_dir;
 
 /// Exchanges the directories `staging` and `data`. The files named in `keep_files` must stay in `data`, so they are
 /// first copied into `staging`.
@@ -20,16 +21,12 @@ pub(super) fn exchange(staging: &Path, data: &Path, keep_files: &[&str]) -> Resu
             .and_then(|_| File::open(&to)?.sync_all())
             .map_err(file_error(&from))?;
     }
-    sync_dir(staging)?;
+    sync_dir(staging).map_err(file_error(staging))?;
     renameat_with(CWD, staging, CWD, data, RenameFlags::EXCHANGE)
         .map_err(io::Error::from)
         .map_err(file_error(data))?;
     [staging, data]
         .into_iter()
         .filter_map(Path::parent)
-        .try_for_each(sync_dir)
-}
-
-fn sync_dir(dir: &Path) -> Result<(), StateSyncError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(file_error(dir))
+        .try_for_each(|dir| sync_dir(dir).map_err(file_error(dir)))
 }
