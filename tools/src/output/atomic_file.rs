@@ -6,7 +6,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, TryLockError};
-use std::io;
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,24 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use crate::error::CliError;
+
+/// Why [`AtomicFile::create`] failed. Each variant has the final path of the file.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub(crate) enum CreateError {
+    /// The path does not end in a file name.
+    #[error("'{0}' is not a valid name for a new file")]
+    InvalidName(PathBuf),
+    /// The file exists.
+    #[error("{0} already exists; nothing was changed")]
+    Exists(PathBuf),
+    /// Another process holds the lock of the temporary file.
+    #[error("another process is writing {0}")]
+    Locked(PathBuf),
+    /// The temporary file cannot be created.
+    #[error("cannot create {0}: {1}")]
+    Io(PathBuf, io::Error),
+}
 
 /// A temporary file that gets its final name on [`Self::commit`], and is removed if dropped before that.
 #[derive(Debug)]
@@ -26,41 +44,34 @@ pub(crate) struct AtomicFile {
 }
 
 impl AtomicFile {
-    /// Creates the temporary file for `path` and returns a handle for writing to it. Fails if `path` exists.
-    pub(crate) fn create(path: &Path) -> Result<(Self, File), CliError> {
-        let Some(name) = path.file_name() else {
-            let text = format!("'{}' is not a valid name for a new file", path.display());
-            return Err(CliError::usage(text));
-        };
+    /// Creates the temporary file for `path`, and returns a handle for writing to it.
+    ///
+    /// # Errors
+    /// [`CreateError`].
+    pub(crate) fn create(path: &Path) -> Result<(Self, File), CreateError> {
+        let name = path.file_name().ok_or_else(|| CreateError::InvalidName(path.into()))?;
         if path.symlink_metadata().is_ok() {
-            let text = format!("{} already exists; nothing was changed", path.display());
-            return Err(CliError::general("exists", text).hint("choose another name, or remove it"));
+            return Err(CreateError::Exists(path.into()));
         }
-        let mut hidden = OsString::from(".");
-        hidden.push(name);
-        hidden.push(".unfinished");
-        let temp_path = path.with_file_name(hidden);
-        let create_error = |error: io::Error| match error.kind() {
-            io::ErrorKind::AlreadyExists => {
-                let text = format!("another process is writing {}", path.display());
-                CliError::general("exists", text).hint("wait for it to finish, or choose another name")
-            }
-            _ => CliError::file(path, "create", &error),
+        let temp_path = path.with_file_name(OsString::from_iter([".".as_ref(), name, ".unfinished".as_ref()]));
+        let failed = |error: io::Error| match error.kind() {
+            ErrorKind::AlreadyExists => CreateError::Locked(path.into()),
+            _ => CreateError::Io(path.into(), error),
         };
-        let file = create_locked(&temp_path).map_err(create_error)?;
-        let writer = file.try_clone();
-        let path = path.to_owned();
-        let atomic_file = Self {
-            path,
+        let file = Self {
+            path: path.into(),
+            locked_file: create_locked(&temp_path).map_err(failed)?,
             temp_path,
-            locked_file: file,
         };
-        Ok((atomic_file, writer.map_err(CliError::from)?))
+        let writer = file.locked_file.try_clone().map_err(failed)?;
+        Ok((file, writer))
     }
 
     /// Renames the file to its final name and syncs the directory. The caller must have synced the contents.
     ///
-    /// A failure leaves no file behind, because that would make the next attempt fail too.
+    /// # Errors
+    /// If the name is taken by now, or an I/O operation fails. No file is left behind, because that would make the
+    /// next attempt fail too.
     pub(crate) fn commit(self) -> io::Result<()> {
         match renameat_with(CWD, &self.temp_path, CWD, &self.path, RenameFlags::NOREPLACE) {
             // Some file systems do not support `RENAME_NOREPLACE`.
@@ -97,7 +108,7 @@ fn create_locked(temp_path: &Path) -> io::Result<File> {
 fn lock(file: File, path: &Path) -> io::Result<File> {
     // Other errors mean that the file system has no locks.
     if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) || !is_at(&file, path) {
-        return Err(io::ErrorKind::AlreadyExists.into());
+        return Err(ErrorKind::AlreadyExists.into());
     }
     Ok(file)
 }
@@ -107,11 +118,28 @@ fn is_at(file: &File, path: &Path) -> bool {
     matches!((file.metadata(), path.symlink_metadata()), (Ok(open), Ok(named)) if open.ino() == named.ino())
 }
 
+impl From<CreateError> for CliError {
+    fn from(error: CreateError) -> Self {
+        match error {
+            CreateError::Exists(_) => Self::general("exists", error).hint("choose another name, or remove it"),
+            CreateError::Locked(_) => {
+                Self::general("exists", error).hint("wait for it to finish, or choose another name")
+            }
+            CreateError::Io(path, error) => Self::file(&path, "create", &error),
+            _ => Self::usage(error),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;
 
     use super::*;
+
+    fn create(path: &Path) -> Result<(AtomicFile, File), CliError> {
+        Ok(AtomicFile::create(path)?)
+    }
 
     fn names(dir: &Path) -> Vec<String> {
         let entries = fs::read_dir(dir).unwrap();
@@ -123,25 +151,21 @@ mod tests {
     }
 
     #[test]
-    fn what_has_its_name_is_whole_and_nothing_is_replaced() {
+    fn a_file_gets_its_name_only_when_complete_and_replaces_no_other() {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("new");
-        let (draft, mut file) = AtomicFile::create(&path).unwrap();
+        let (draft, mut file) = create(&path).unwrap();
         file.write_all(b"one").unwrap();
         assert_eq!(names(home.path()), [".new.unfinished"]);
-        assert_eq!(
-            AtomicFile::create(&path).unwrap_err().code,
-            "exists",
-            "another one is at work"
-        );
+        assert_eq!(create(&path).unwrap_err().code, "exists", "another one is at work");
         assert_eq!(names(home.path()), [".new.unfinished"], "whose draft stays");
         draft.commit().unwrap();
         assert_eq!(names(home.path()), ["new"]);
-        assert_eq!(AtomicFile::create(&path).unwrap_err().code, "exists");
+        assert_eq!(create(&path).unwrap_err().code, "exists");
 
         // The name was taken while it was made.
         let path = home.path().join("late");
-        let (draft, mut file) = AtomicFile::create(&path).unwrap();
+        let (draft, mut file) = create(&path).unwrap();
         file.write_all(b"two").unwrap();
         fs::write(&path, "first").unwrap();
         assert_eq!(draft.commit().unwrap_err().kind(), io::ErrorKind::AlreadyExists);
