@@ -3,14 +3,12 @@
 //! The contents go to a temporary file in the target's directory, which is fsynced and renamed to the target. Then the
 //! directory is fsynced. A crash can leave the temporary file behind, so code that lists the directory must ignore it.
 
-#[cfg(feature = "store")]
 mod streamed;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
-#[cfg(feature = "store")]
 pub use self::streamed::{AtomicFile, CreateError};
 
 /// What survives a power cut after [`write()`] has returned.

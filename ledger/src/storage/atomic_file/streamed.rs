@@ -10,10 +10,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
-
-use super::sync_dir_if_possible;
+use super::{rename_no_replace, sync_dir_if_possible};
 
 /// Why [`AtomicFile::create`] failed. Each variant has the final path of the file.
 #[derive(Debug, thiserror::Error)]
@@ -72,13 +69,7 @@ impl AtomicFile {
     /// If the name is taken by now, or an I/O operation fails. No file is left behind, because that would make the
     /// next attempt fail too.
     pub fn commit(self) -> io::Result<()> {
-        match renameat_with(CWD, &self.temp_path, CWD, &self.path, RenameFlags::NOREPLACE) {
-            // Some file systems do not support `RENAME_NOREPLACE`.
-            Err(Errno::INVAL | Errno::NOSYS) if self.path.symlink_metadata().is_err() => {
-                fs::rename(&self.temp_path, &self.path)?;
-            }
-            renamed => renamed?,
-        }
+        rename_no_replace(&self.temp_path, &self.path)?;
         sync_dir_if_possible(self.path.parent().unwrap_or(Path::new(".")))
             .inspect_err(|_| drop(fs::remove_file(&self.path)))
     }
