@@ -75,6 +75,7 @@
 //! | [`development`] | The genesis of a development network |
 //! | [`witness_policy`] | The file in which a verifier lists its witnesses |
 //! | [`diagnostic`] | Diagnostics with a location and a suggested fix |
+//! | [`syntax`] | The line, column and probable cause of a TOML syntax error |
 //! | [`text`] | Text forms of times, grants, addresses and names |
 //! | [`file`](mod@file) | Size-limited reads and atomic writes |
 //! | [`limits`] | Size limits and default parameters |
@@ -91,6 +92,7 @@ pub mod genesis;
 pub mod limits;
 mod parse;
 pub mod party_files;
+pub mod syntax;
 pub mod text;
 mod validate;
 pub mod witness_policy;

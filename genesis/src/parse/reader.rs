@@ -6,28 +6,15 @@
 use toml::{Table, Value};
 
 use crate::diagnostic::{DiagnosticCollector, GenesisDiagnostic, GenesisDiagnostics, GenesisProblem, TomlLocation};
+use crate::syntax::TextPosition;
 
 /// Parses `text` as TOML.
 pub(crate) fn parse(text: &str) -> Result<Table, GenesisDiagnostics> {
     text.parse::<Table>().map_err(|error| {
-        let start = error.span().map_or(0, |span| span.start).min(text.len());
-        let before = text.get(..start).unwrap_or_default();
-        let line = before.matches('\n').count().saturating_add(1);
-        let column = before
-            .rsplit('\n')
-            .next()
-            .unwrap_or_default()
-            .chars()
-            .count()
-            .saturating_add(1);
-        let message = error
-            .message()
-            .lines()
-            .collect::<Vec<_>>()
-            .join(", ")
-            .chars()
-            .take(200)
-            .collect();
+        let position @ TextPosition { line, column, .. } = TextPosition::of_error(text, &error);
+        let message = Vec::from_iter(error.message().lines()).join(", ");
+        let mut message: String = message.chars().take(200).collect();
+        message.extend(position.probable_cause().map(|cause| format!("; {cause}")));
         GenesisDiagnostic {
             place: TomlLocation::top(),
             problem: GenesisProblem::Syntax { line, column, message },

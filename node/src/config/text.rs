@@ -1,6 +1,8 @@
 //! Diagnostics for mistakes in `node.toml` that come from editors or copy and paste, and that the TOML parser does not
 //! explain.
 
+use quipu_genesis::syntax::TextPosition;
+
 use super::invalid::SyntaxError;
 
 /// The file as text. The error names the line of the first invalid byte.
@@ -18,27 +20,15 @@ pub(super) fn decode(bytes: &[u8]) -> Result<&str, SyntaxError> {
 
 /// The probable cause of a syntax error at byte `offset`, if its line has one that is hard to see.
 pub(super) fn probable_cause(text: &str, offset: usize) -> Option<&'static str> {
-    let (before, after) = text.split_at_checked(offset).unwrap_or_default();
-    let start = before.rsplit('\n').next().unwrap_or_default();
-    let line = format!("{start}{}", after.lines().next().unwrap_or_default());
-    let code = line.split('#').next().unwrap_or_default();
-    let name = code.split('=').next().unwrap_or_default().trim();
-    let cause = if line.trim_end_matches('\r').contains('\r') {
-        "lines end in CR alone; save the file with LF or CRLF line ends"
-    } else if code.starts_with("```") {
-        "this is a Markdown code fence; remove both fences"
-    } else if code.contains(|letter: char| !letter.is_ascii() && (letter.is_whitespace() || letter == '\u{200b}')) {
-        "the line has a no-break or other special space; replace it with an ordinary space"
-    } else if code.contains(['“', '”', '„', '‘', '’']) {
-        "the line has typographic quotes; replace them with \""
-    } else if name.eq_ignore_ascii_case("engine") {
-        "write engine = \"raft\" or engine = \"paxos\", once, above the first [section]"
-    } else if name.eq_ignore_ascii_case("deny") {
-        "write deny = [\"KEY\"], once, above the first [section]"
-    } else {
-        return None;
+    let position = TextPosition::of(text, offset);
+    let line = [position.before, position.after].concat();
+    let name = line.split(['#', '=']).next().unwrap_or_default().trim();
+    let misplaced_setting = match &*name.to_ascii_lowercase() {
+        "engine" => Some("write engine = \"raft\" or engine = \"paxos\", once, above the first [section]"),
+        "deny" => Some("write deny = [\"KEY\"], once, above the first [section]"),
+        _ => None,
     };
-    Some(cause)
+    position.probable_cause().or(misplaced_setting)
 }
 
 /// Appends the probable cause, if there is one, to the parser's `message`.

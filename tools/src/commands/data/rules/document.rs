@@ -4,6 +4,7 @@
 
 use std::fmt::Display;
 
+use quipu_genesis::syntax::TextPosition;
 use ratatui::text::Span;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -40,25 +41,16 @@ pub(super) struct Position {
 
 impl Position {
     pub(super) fn of(text: &str, offset: usize) -> Self {
-        let (before, after) = text.split_at_checked(offset).unwrap_or((text, ""));
-        let (line, left) = (
-            before.split('\n').count(),
-            before.rsplit('\n').next().unwrap_or_default(),
-        );
+        let at = TextPosition::of(text, offset);
         let shown = |text: &str, skipped| {
             printable(&String::from_iter(text.chars().skip(skipped).take(EXCERPT_CHARS)).replace('\t', " "))
         };
-        let column = left.chars().count();
-        let left = format!("{line:>4} | {}", shown(left, column.saturating_sub(EXCERPT_CHARS)));
-        let (right, indent) = (
-            shown(after.lines().next().unwrap_or_default(), 0),
-            Span::raw(&left).width(),
-        );
-        Self {
-            line,
-            column: column.saturating_add(1),
-            excerpt: format!("\n{left}{right}\n{:indent$}^", ""),
-        }
+        let (line, column) = (at.line, at.column);
+        let skipped = at.before.chars().count().saturating_sub(EXCERPT_CHARS);
+        let left = format!("{line:>4} | {}", shown(at.before, skipped));
+        let (right, indent) = (shown(at.after, 0), Span::raw(&left).width());
+        let excerpt = format!("\n{left}{right}\n{:indent$}^", "");
+        Self { line, column, excerpt }
     }
 }
 
