@@ -1,6 +1,7 @@
 //! A blocking HTTP/1.1 client for servers on this machine. It checks nothing that it sends, so tests can also send
 //! invalid requests.
 
+use std::collections::VecDeque;
 use std::fmt::{self, Display};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -36,6 +37,8 @@ impl<T: Read + Write + Send> Stream for T {}
 pub struct Connection {
     stream: BufReader<Box<dyn Stream>>,
     host: String,
+    /// The part of an event stream that has been received but not parsed.
+    unread: VecDeque<u8>,
 }
 
 impl Connection {
@@ -55,6 +58,7 @@ impl Connection {
         Self {
             stream: BufReader::new(Box::new(stream)),
             host: host.to_owned(),
+            unread: VecDeque::new(),
         }
     }
 
@@ -104,16 +108,25 @@ impl Connection {
         if let Some(length) = response.header("content-length") {
             response.body = self.bytes(length, 10)?;
         } else if response.header("transfer-encoding") == Some("chunked") {
-            loop {
-                let length = self.line()?;
-                response.body.extend(self.bytes(&length, 16)?);
-                self.line()?;
-                if length == "0" {
-                    break;
-                }
+            while let chunk @ [_, ..] = self.chunk()?.as_slice() {
+                response.body.extend(chunk);
             }
         }
         Ok(response)
+    }
+
+    /// Requests a stream of server-sent events.
+    ///
+    /// # Panics
+    /// If the server does not start one.
+    #[must_use]
+    #[track_caller]
+    pub fn subscribe(mut self, path: &str, headers: &[(&str, &str)]) -> Self {
+        self.send(&format!("GET {path}"), headers, b"");
+        let head = self.head().unwrap_or_else(|error| panic!("{path}: {error}"));
+        let found = (head.status, head.header("content-type"));
+        assert_eq!(found, (200, Some("text/event-stream")), "{path}");
+        self
     }
 
     /// Reads the next server-sent event. The error at the end of the stream is [`ErrorKind::UnexpectedEof`].
@@ -121,13 +134,11 @@ impl Connection {
         let (mut event, started) = (Event::default(), Instant::now());
         // Keep-alive comments would otherwise prolong the wait for ever.
         while started.elapsed() < TIMEOUT {
-            // A chunk holds whole events, so the line with its length can be skipped like a comment.
-            let line = self.line()?;
+            let line = self.event_line()?;
             match line.split_once(": ") {
                 Some(("event", name)) => name.clone_into(&mut event.name),
                 Some(("id", id)) => id.clone_into(&mut event.id),
                 Some(("data", data)) => event.data = serde_json::from_str(data).map_err(io::Error::other)?,
-                _ if line == "0" => return Err(ErrorKind::UnexpectedEof.into()),
                 _ if line.is_empty() && event != Event::default() => return Ok(event),
                 _ => {}
             }
@@ -162,6 +173,26 @@ impl Connection {
             0 => Err(ErrorKind::UnexpectedEof.into()),
             _ => Ok(line.trim_end().to_owned()),
         }
+    }
+
+    /// A proxy may end a chunk anywhere, so a line can span several.
+    fn event_line(&mut self) -> io::Result<String> {
+        while !self.unread.contains(&b'\n') {
+            match self.chunk()? {
+                chunk if chunk.is_empty() => return Err(ErrorKind::UnexpectedEof.into()),
+                chunk => self.unread.extend(chunk),
+            }
+        }
+        let mut line = Vec::new();
+        self.unread.read_until(b'\n', &mut line)?;
+        Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
+    }
+
+    /// Reads one chunk of a chunked body. The last one is empty.
+    fn chunk(&mut self) -> io::Result<Vec<u8>> {
+        let length = self.line()?;
+        let chunk = self.bytes(&length, 16)?;
+        self.line().map(|_| chunk)
     }
 
     fn bytes(&mut self, length: &str, radix: u32) -> io::Result<Vec<u8>> {

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use quipu_testkit::{ScriptedServer, wait_for};
+use quipu_testkit::{ScriptedServer, http, wait_for};
 use rustix::io::Errno;
 
 use crate::run::text;
-use crate::site::{Site, compile_library, http_get, replace_file, surroundings};
+use crate::site::{Site, compile_library, replace_file, surroundings};
 
 /// Waits until the archive check of node `a` has this verdict, and `detail` in its text.
 #[track_caller]
@@ -62,7 +62,11 @@ mod full_tier {
         site.put("meanwhile");
         wait_for_doctor(&site, "wrong", "the node reports");
         assert!(site.log("a").contains("check for a hung mount"));
-        assert!(http_get(&operations, "/metrics").contains("\nquipu_archive_failing 1"));
+        assert!(
+            http::get(&operations, "/metrics")
+                .text()
+                .contains("\nquipu_archive_failing 1")
+        );
         fs::remove_file(site.path("hang")).unwrap();
         wait_for_doctor(&site, "fine", "has blocks 0 to");
 

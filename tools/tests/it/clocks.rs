@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::site::{Site, http_get, replace_file, surroundings};
+use quipu_testkit::http;
+
+use crate::site::{Site, replace_file, surroundings};
 
 /// One node whose clock is a day ahead from its start, and the address of its operations listener. Commands that are
 /// run from now on have the right time.
@@ -24,7 +26,7 @@ fn one_bad_boot_leaves_the_time_of_the_chain_right() {
     site.kill("a");
     site.start("a");
     site.put("key");
-    let ready = http_get(&operations, "/readyz");
+    let ready = http::get(&operations, "/readyz").text();
     assert!(ready.ends_with(r#"{"ready":true}"#), "{ready}");
 }
 
@@ -48,10 +50,14 @@ fn a_chain_that_is_ahead_is_reported_and_takes_writes() {
     site.quipu("key generate new.key").expect(0);
     site.quipu("member add new new.key").expect(0);
 
-    let ready = http_get(&operations, "/readyz");
-    assert!(ready.starts_with("HTTP/1.1 200"), "{ready}");
-    assert!(ready.contains("the chain's time is 86"), "{ready}");
-    assert!(http_get(&operations, "/metrics").contains("\nquipu_chain_time_ahead_seconds 86"));
+    let ready = http::get(&operations, "/readyz");
+    assert_eq!(ready.status, 200, "{ready:?}");
+    assert!(ready.text().contains("the chain's time is 86"), "{ready:?}");
+    assert!(
+        http::get(&operations, "/metrics")
+            .text()
+            .contains("\nquipu_chain_time_ahead_seconds 86")
+    );
     let doctor = site.quipu("doctor a").expect(1).json();
     let mut checks = doctor["checks"].as_array().unwrap().iter();
     assert!(checks.any(|check| check["check"] == "chain time" && check["verdict"] == "wrong"));

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use quipu_testkit::wait_until;
+use quipu_testkit::{http, wait_until};
 
 use crate::run::daemon::daemon;
-use crate::site::{Site, http_get};
+use crate::site::Site;
 
 #[test]
 fn three_of_four_nodes_deny_the_leader_by_a_reload_and_remove_it() {
@@ -35,7 +35,8 @@ fn three_of_four_nodes_deny_the_leader_by_a_reload_and_remove_it() {
     // The list holds after a restart too.
     site.kill(honest[0]);
     site.start(honest[0]);
-    let readiness = |name: &str| http_get(&operations.iter().find(|(node, _)| *node == name).unwrap().1, "/readyz");
+    let readiness =
+        |name: &str| http::get(&operations.iter().find(|(node, _)| *node == name).unwrap().1, "/readyz").text();
     wait_until("the denied node has no leader", || {
         readiness(&denied).contains("no leader is known")
     });

@@ -1,15 +1,12 @@
 //! The engine and the links of each node, as the command line, the HTTP API and the metrics show them.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 
-use quipu_testkit::wait_for;
+use quipu_testkit::{http, wait_for};
 use serde_json::{Value, json};
 
-use crate::run::daemon;
 use crate::run::network::{Network, listed};
-use crate::run::text;
+use crate::run::{daemon, text};
 
 /// One field of every node.
 fn column(status: &Value, field: &str) -> Value {
@@ -27,14 +24,6 @@ fn wait_for_links(expected: &Value, read: impl Fn() -> Value) -> Value {
 fn edit_config(network: &Network, node: &str, change: impl Fn(String) -> String) {
     let path = network.path(node).join("node.toml");
     fs::write(&path, change(fs::read_to_string(&path).unwrap())).unwrap();
-}
-
-pub(crate) fn get(url: &str) -> String {
-    let (address, path) = url.trim_start_matches("http://").split_once('/').unwrap();
-    let (mut stream, mut response) = (TcpStream::connect(address).unwrap(), String::new());
-    write!(stream, "GET /{path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
-    stream.read_to_string(&mut response).unwrap();
-    response.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
 #[test]
@@ -120,12 +109,10 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
             assert_eq!(check("engine"), warning("raft on node1, node2; paxos on node3"));
         });
         let api = text(&listed(&healthy)[0]["http"]);
-        let nodes = wait_for_links(&line, || {
-            serde_json::from_str(&get(&format!("{api}/v1/nodes"))).unwrap()
-        });
+        let nodes = wait_for_links(&line, || http::get(&api, "/v1/nodes").json());
         assert_eq!(column(&nodes, "engine"), json!(["raft", "raft", "paxos"]));
         let config = quipu_node::config::ConfigFile::read(&network.path("node1")).unwrap();
-        let metrics = get(&format!("http://{}/metrics", config.operations.listen.unwrap()));
+        let metrics = http::get(config.operations.listen.unwrap(), "/metrics").text();
         for sample in [
             r#"quipu_engine_info{engine="raft"} 1"#,
             r#"quipu_peer_reachable{peer="node2"} 1"#,
@@ -136,7 +123,7 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
             assert!(metrics.lines().any(|line| line == sample), "{sample}: {metrics}");
         }
         let api = text(&listed(&healthy)[2]["http"]);
-        let own: Value = serde_json::from_str(&get(&format!("{api}/v1/status"))).unwrap();
+        let own = http::get(&api, "/v1/status").json();
         assert_eq!((&own["engine"], &own["reaches"]), (&json!("paxos"), &json!(["node2"])));
     });
 }

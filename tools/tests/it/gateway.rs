@@ -1,4 +1,4 @@
-//! `quipu gateway` against real nodes. This file has the harness: the process, and a minimal HTTP client.
+//! `quipu gateway` against real nodes. This file has the harness for its process.
 
 mod auth;
 mod examples;
@@ -9,12 +9,11 @@ mod server;
 mod writes;
 
 use std::fs;
-use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
+use quipu_testkit::http::{self, Response};
 use quipu_testkit::{Process, reserve_address};
 use serde_json::Value;
 
@@ -29,13 +28,6 @@ pub(crate) struct Gateway {
     pub(crate) address: SocketAddr,
     /// The token that requests carry: at first the development token, or empty if there is none.
     pub(crate) token: String,
-}
-
-#[derive(Debug)]
-pub(crate) struct Response {
-    pub(crate) status: u16,
-    head: String,
-    pub(crate) body: Vec<u8>,
 }
 
 impl Gateway {
@@ -96,7 +88,7 @@ impl Gateway {
         let mut all = vec![("Authorization", bearer.as_str()), ("Content-Type", "application/json")];
         all.retain(|(name, _)| !headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name)));
         all.extend(headers);
-        try_send(self.address, method, path, &all, body).unwrap()
+        http::request(self.address, &format!("{method} {path}"), &all, body).unwrap()
     }
 }
 
@@ -108,47 +100,4 @@ pub(crate) fn two_shards() -> Network {
     }
     network.ok("network up --shards 2 --nodes 1 --detach");
     network
-}
-
-/// Sends one request with only these headers. It uses HTTP/1.0, so the response is never chunked.
-pub(crate) fn try_send(
-    address: SocketAddr,
-    method: &str,
-    path: &str,
-    headers: &[(&str, &str)],
-    body: &[u8],
-) -> io::Result<Response> {
-    let mut head = format!(
-        "{method} {path} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}\r\n",
-        body.len()
-    );
-    head.extend(headers.iter().flat_map(|(name, value)| [*name, ": ", *value, "\r\n"]));
-    let (mut stream, mut bytes) = (TcpStream::connect(address)?, Vec::new());
-    stream.set_read_timeout(Some(Duration::from_secs(120)))?;
-    stream.write_all(&[head.as_bytes(), b"\r\n", body].concat())?;
-    stream.read_to_end(&mut bytes)?;
-    let end = bytes.windows(4).position(|window| window == b"\r\n\r\n");
-    let body = bytes.split_off(end.ok_or(io::ErrorKind::UnexpectedEof)? + 4);
-    let head = String::from_utf8(bytes).unwrap();
-    let status = head[9..12].parse().unwrap();
-    Ok(Response { status, head, body })
-}
-
-impl Response {
-    #[track_caller]
-    pub(crate) fn json(&self) -> Value {
-        serde_json::from_slice(&self.body).unwrap()
-    }
-
-    /// Checks the status, and returns the JSON.
-    #[track_caller]
-    pub(crate) fn expect(&self, status: u16) -> Value {
-        assert_eq!(self.status, status, "{}", String::from_utf8_lossy(&self.body));
-        self.json()
-    }
-
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        let mut headers = self.head.lines().filter_map(|line| line.split_once(": "));
-        Some(headers.find(|(given, _)| given.eq_ignore_ascii_case(name))?.1)
-    }
 }

@@ -8,11 +8,10 @@ mod one_liar;
 mod shards;
 mod sources;
 
-use quipu_testkit::wait_for;
+use quipu_testkit::{http, wait_for};
 use serde_json::json;
 
 use self::database::Database;
-use crate::engines::get;
 use crate::parquet::duckdb::select;
 use crate::parquet::{apply, move_money, write_keys};
 use crate::run::daemon::free_address;
@@ -138,7 +137,7 @@ fn wrong_targets_are_left_alone(network: &Network, other: &Network, database: &D
 fn wait_for_metric(address: &str, name: &str, condition: impl Fn(f64) -> bool) {
     let series = format!("quipu_mirror_{name}{{ledger=\"development\"}} ");
     wait_for(&format!("{series}is as expected"), || {
-        let page = get(&format!("{address}/metrics"));
+        let page = http::get(address, "/metrics").text();
         let value = page.lines().find_map(|line| line.strip_prefix(&series)?.parse().ok());
         value.filter(|value| condition(*value)).ok_or(page)
     });

@@ -1,8 +1,5 @@
 //! Who wrote what and when, on the command line and over HTTP.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::{key_file, random};
 use quipu_genesis::ceremony;
@@ -12,7 +9,7 @@ use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::store::Store;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 use quipu_node::clock;
-use quipu_testkit::wait_until;
+use quipu_testkit::{http, wait_until};
 use serde_json::{Value, json};
 
 use crate::run::network::Network;
@@ -28,7 +25,7 @@ struct Node {
 impl Node {
     fn up() -> Self {
         let network = Network::up(1);
-        let address = text(&network.status()[0]["http"]).replace("http://", "");
+        let address = text(&network.status()[0]["http"]);
         Self { network, address }
     }
 
@@ -46,17 +43,10 @@ impl Node {
 
     #[track_caller]
     fn request(&self, line: &str, body: &[u8], status: u16) -> Value {
-        let mut stream = TcpStream::connect(&self.address).unwrap();
-        let (host, length) = (&self.address, body.len());
-        let head = format!(
-            "{line} HTTP/1.0\r\nHost: {host}\r\nContent-Type: application/octet-stream\r\n\
-             Content-Length: {length}\r\n\r\n"
-        );
-        stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        assert_eq!(response[9..12], status.to_string(), "{line}: {response}");
-        serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+        let headers = [("Content-Type", "application/octet-stream")];
+        http::request(&self.address, line, &headers, body)
+            .unwrap()
+            .expect(status)
     }
 
     #[track_caller]

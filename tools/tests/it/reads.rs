@@ -1,12 +1,11 @@
 //! Paged reads stay at one height, and readers get fresh proofs from a quiet network.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quipu_genesis::development::ORGANISATION;
+use quipu_testkit::http::{self, Connection};
 use serde_json::{Value, json};
 
 use crate::organisations;
@@ -23,24 +22,10 @@ fn values(page: &Value) -> Vec<String> {
     entries.iter().map(|entry| text(&entry["value"])).collect()
 }
 
-/// Sends a GET request. Returns the status and the reader of the body.
-fn request(node: &Value, path: &str) -> (u16, BufReader<TcpStream>) {
-    let address = text(&node["http"]).replace("http://", "");
-    let mut stream = TcpStream::connect(&address).unwrap();
-    stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
-    let mut reader = BufReader::new(stream);
-    let lines = (&mut reader).lines().map(Result::unwrap);
-    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-    (head[0].split(' ').nth(1).unwrap().parse().unwrap(), reader)
-}
-
 fn get_bytes(node: &Value, path: &str, status: u16) -> Vec<u8> {
-    let (found, mut reader) = request(node, path);
-    let mut body = Vec::new();
-    reader.read_to_end(&mut body).unwrap();
-    assert_eq!(found, status, "{path}: {}", String::from_utf8_lossy(&body));
-    body
+    let response = http::get(text(&node["http"]), path);
+    assert_eq!(response.status, status, "{path}: {}", response.text());
+    response.body
 }
 
 fn get(node: &Value, path: &str, status: u16) -> Value {
@@ -271,10 +256,9 @@ fn an_event_says_whether_its_transaction_is_certified(network: &Network) {
     let written = put(network, b"k", "v");
     let (id, height) = (text(&written["id"]), text(&written["height"]));
     get(node, &format!("/v1/transactions/{id}?wait=certified"), 200);
-    let (_, events) = request(node, &format!("/v1/events?from={height}&only=transactions"));
-    let mut lines = events.lines().map(Result::unwrap);
-    let data = lines.find_map(|line| line.strip_prefix("data: ").map(str::to_owned));
-    let event: Value = serde_json::from_str(&data.unwrap()).unwrap();
+    let path = format!("/v1/events?from={height}&only=transactions");
+    let mut stream = Connection::open(text(&node["http"])).unwrap().subscribe(&path, &[]);
+    let event = stream.events("transaction").next().unwrap().data;
     assert_eq!(event["certified"], true, "{event}");
 
     let block = get(node, &format!("/v1/blocks/{}", text(&event["height"])), 200);

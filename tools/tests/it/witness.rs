@@ -5,13 +5,12 @@ mod full_tier;
 
 use std::fs;
 
-use quipu_testkit::wait_for;
+use quipu_testkit::{http, wait_for};
 use serde_json::Value;
 
 use crate::run::daemon::free_address;
 use crate::run::network::Network;
 use crate::run::{number, quipu, said, text, words};
-use crate::site::http_get;
 
 const POLICY: &str = "--witnesses witnesses.toml";
 const TRUST: &str = "--genesis genesis.toml --witnesses witnesses.toml";
@@ -66,7 +65,7 @@ fn wait_for_gauge(net: &Network, name: &str, witness: &str, is_wanted: impl Fn(u
     let address = fs::read_to_string(net.path("feeder/address")).unwrap();
     let prefix = format!("quipu_feeder_{name}{{witness=\"{witness}\"}} ");
     wait_for(&prefix, || {
-        let page = http_get(&address, "/metrics");
+        let page = http::get(&address, "/metrics").text();
         let value = page.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap();
         is_wanted(value.parse().unwrap()).then_some(()).ok_or(page)
     });

@@ -15,10 +15,10 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::StateProof;
 use quipu_ledger::receipt::{Receipt, VerifyPolicy};
 use quipu_ledger::recorded::RecordedBlock;
+use quipu_testkit::http::{self, Connection};
 use quipu_testkit::{S3Server, reserve_address, wait_until};
 
 use self::network::Network;
-use crate::http::web::{self, Line};
 use crate::processes::{self, Processes};
 
 const FIRST_SEGMENT: &str = "000000000000-000000000007.qseg";
@@ -95,21 +95,21 @@ fn assert_serves_old_reads(network: &Network, node: usize, [first, second]: &[Tr
     assert_eq!(versions[0].value.as_ref().unwrap().as_slice(), b"one");
 
     let (address, height) = (network.http(node), first.version.height);
-    let get = |path: String| web::get(address, &path);
+    let get = |path: String| http::get(address, &path);
     let history = get("/v1/history/default/old?consistency=local".to_owned()).expect(200);
     assert!(history["entries"].as_array().unwrap().len() == 2 || history["next"].is_string());
     assert_eq!(history["entries"][0]["member"], "client");
     let transaction = get(format!("/v1/transactions/{}", first.id)).expect(200);
     assert_eq!(transaction["status"], "applied");
     let proof = get(format!("/v1/proof/default/old?at={height}"));
-    assert_eq!(proof.status, 200, "{}", String::from_utf8_lossy(&proof.body));
+    assert_eq!(proof.status, 200, "{}", proof.text());
     let proven = StateProof::decode(&proof.body).unwrap().verify(&genesis, &policy);
     assert_eq!(proven.unwrap().entries[0].value, b"one");
 
-    let mut stream = Line::open(address);
-    stream.ask("GET /v1/events?from=0&only=blocks", &[], b"");
-    assert_eq!(stream.head().unwrap().status, 200);
-    let events = std::iter::from_fn(|| stream.event()).filter(|event| event.name == "block");
+    let mut stream = Connection::open(address)
+        .unwrap()
+        .subscribe("/v1/events?from=0&only=blocks", &[]);
+    let events = stream.events("block");
     let count = network.pruned(node).get() + 1;
     let heights: Vec<u64> = events
         .take(count as usize)
@@ -130,7 +130,7 @@ fn assert_old_reads_fail(network: &Network, node: usize, first: &TransactionStat
         message.contains("archive read failed") && message.contains(reason),
         "{message}"
     );
-    let problem = web::get(network.http(node), &format!("/v1/blocks/{}", first.version.height)).expect(500);
+    let problem = http::get(network.http(node), &format!("/v1/blocks/{}", first.version.height)).expect(500);
     assert!(problem["detail"].as_str().unwrap().contains(reason), "{problem}");
     assert!(network.metric(node, r#"quipu_archive_reads_total{result="failed"}"#) >= 2);
     assert!(network.processes.logged(node).contains("cannot read a pruned block"));
@@ -249,9 +249,9 @@ fn a_node_prunes_only_after_reading_back_and_a_new_node_backfills_from_the_archi
     wait_until("no upload is under way", || {
         network.metric(new, "quipu_archive_lag_blocks") == 0
     });
-    web::get(network.http(new), "/v1/blocks/9").expect(200);
+    http::get(network.http(new), "/v1/blocks/9").expect(200);
     fs::rename(&place, place.with_file_name("unmounted")).unwrap();
-    let problem = web::get(network.http(new), "/v1/blocks/1").expect(500);
+    let problem = http::get(network.http(new), "/v1/blocks/1").expect(500);
     assert!(
         problem["detail"].as_str().unwrap().contains("there is no archive"),
         "{problem}"
@@ -292,20 +292,20 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     let pruned = network.pruned(0);
     assert_old_reads_fail(&network, 0, &written[0], "did not answer within");
     // More reads wait than the HTTP server has threads for local reads.
-    let mut waiting: Vec<Line> = (0..24).map(|_| Line::open(network.http(0))).collect();
+    let mut waiting: Vec<Connection> = (0..24).map(|_| Connection::open(network.http(0)).unwrap()).collect();
     for line in &mut waiting {
-        line.ask(&format!("GET /v1/blocks/{}", written[0].version.height), &[], b"");
+        line.send(&format!("GET /v1/blocks/{}", written[0].version.height), &[], b"");
     }
-    web::get(network.http(0), "/v1/state/default/old").expect(200);
+    http::get(network.http(0), "/v1/state/default/old").expect(200);
     for line in &mut waiting {
-        line.answer().unwrap().refused(500, "store");
+        line.response().unwrap().refused(500, "store");
     }
     assert_eq!(network.pruned(0), pruned);
 
     server.resume();
     network.write_and_wait("pruning has resumed", || network.processes.deleted_below(0) > pruned);
     wait_until("reads have resumed", || {
-        web::get(network.http(0), "/v1/blocks?before=8").json()["blocks"]
+        http::get(network.http(0), "/v1/blocks?before=8").json()["blocks"]
             .as_array()
             .is_some_and(|all| all.len() == 8)
     });
@@ -321,7 +321,7 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
         ("blocks?before=40", "blocks"),
         ("history/default/filler?consistency=local", "entries"),
     ] {
-        let page = web::get(network.http(0), &format!("/v1/{path}")).expect(200);
+        let page = http::get(network.http(0), &format!("/v1/{path}")).expect(200);
         let count = page[list].as_array().unwrap().len();
         assert!((1..10).contains(&count) && page["next"].is_string(), "{page}");
     }

@@ -11,13 +11,11 @@ use quipu_genesis::NodeFile;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::config::{CONFIG_FILE, PUBLIC_FILE};
-use quipu_testkit::{reserve_address, wait_for};
+use quipu_testkit::{http, reserve_address, wait_for};
 use tokio::runtime::Runtime;
 
-use crate::http::web;
-use crate::operations;
 use crate::processes::{Processes, SHORT_LIFETIME_MS, body};
-use crate::snapshot;
+use crate::{operations, snapshot};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
@@ -79,7 +77,7 @@ impl Network {
 
     /// The value of a metric, rounded down.
     pub(super) fn metric(&self, node: usize, name: &str) -> u64 {
-        let text = String::from_utf8(web::get(self.nodes[node].1, "/metrics").body).unwrap();
+        let text = http::get(self.nodes[node].1, "/metrics").text();
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         let value = value.unwrap_or_else(|| panic!("no {name}: {text}"));
         value.split('.').next().unwrap().parse().unwrap()

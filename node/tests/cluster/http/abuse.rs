@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use quipu_testkit::by_tier;
+use quipu_testkit::http::{Connection, get};
 
 use super::Served;
-use super::web::{Line, get};
 
 /// After this time, a node has cut off a client that reads nothing.
 const UNREAD: Duration = Duration::from_secs(30);
@@ -39,19 +39,19 @@ fn nonsense_and_endless_heads_end_their_own_connection() {
         &vec![0xff; 100_000],
         &b"\x16\x03\x01\x02\x00\x01\x00".repeat(99),
     ] {
-        let mut line = Line::open(served.address);
+        let mut line = Connection::open(served.address).unwrap();
         line.write(nonsense);
         // It may be told why first.
-        let said = line.head();
+        let said = line.head().ok();
         assert!(said.is_none_or(|said| said.status >= 400 || nonsense == &lies));
         others_are_served(&served);
     }
 }
 
 /// Opens connections that begin to ask, and never end.
-fn half_asked(address: SocketAddr, begun: &[u8], count: usize) -> Vec<Line> {
+fn half_asked(address: SocketAddr, begun: &[u8], count: usize) -> Vec<Connection> {
     let open = |_| {
-        let mut line = Line::open(address);
+        let mut line = Connection::open(address).unwrap();
         assert!(line.write(begun));
         line
     };
@@ -76,15 +76,15 @@ fn a_client_that_stalls_is_cut_off_while_slow_and_other_clients_are_served() {
     let mut readers = half_asked(served.address, pages, by_tier(2, 10));
     others_are_served(&served);
     super::links::an_upload_may_take_longer_than_any_timeout_while_it_makes_progress(&served);
-    assert!(heads.iter_mut().all(Line::is_ended));
+    assert!(heads.iter_mut().all(Connection::is_ended));
     for line in &mut bodies {
-        line.answer().unwrap().refused(408, "slow_request");
+        line.response().unwrap().refused(408, "slow_request");
     }
     others_are_served(&served);
     // Reading earlier would count as progress, and keep the connection open.
     std::thread::sleep(UNREAD.saturating_sub(begun.elapsed()));
     // What was on its way may still be read; then it ends, long before the last block.
-    assert!(subscribers.iter_mut().chain(&mut readers).all(Line::is_ended));
+    assert!(subscribers.iter_mut().chain(&mut readers).all(Connection::is_ended));
     others_are_served(&served);
 }
 
@@ -92,16 +92,16 @@ fn a_client_that_stalls_is_cut_off_while_slow_and_other_clients_are_served() {
 fn a_client_that_disconnects_frees_its_connection() {
     let served = Served::start(1, |http| http.max_connections = 16);
     for _ in 0..200 {
-        let mut line = Line::open(served.address);
-        line.ask("GET /v1/blocks", &[], b"");
-        let mut waits = Line::open(served.address);
+        let mut line = Connection::open(served.address).unwrap();
+        line.send("GET /v1/blocks", &[], b"");
+        let mut waits = Connection::open(served.address).unwrap();
         let id = "0".repeat(64);
-        waits.ask(&format!("GET /v1/transactions/{id}?wait=committed"), &[], b"");
+        waits.send(&format!("GET /v1/transactions/{id}?wait=committed"), &[], b"");
     }
     let answered = || {
-        let mut open: Vec<Line> = (0..9).map(|_| Line::open(served.address)).collect();
-        open.iter_mut().for_each(|line| line.ask("GET /v1/status", &[], b""));
-        open.iter_mut().filter_map(Line::answer).count()
+        let mut open: Vec<Connection> = (0..9).map(|_| Connection::open(served.address).unwrap()).collect();
+        open.iter_mut().for_each(|line| line.send("GET /v1/status", &[], b""));
+        open.iter_mut().filter_map(|line| line.response().ok()).count()
     };
     // One address gets half of the places, and no more.
     served
@@ -112,10 +112,10 @@ fn a_client_that_disconnects_frees_its_connection() {
 #[test]
 fn a_client_over_its_rate_limit_is_told_when_to_retry() {
     let served = Served::start(1, |http| http.requests_per_second = 10);
-    let mut line = Line::open(served.address);
+    let mut line = Connection::open(served.address).unwrap();
     let refused = loop {
-        line.ask("GET /v1/status", &[], b"");
-        let said = line.answer().unwrap();
+        line.send("GET /v1/status", &[], b"");
+        let said = line.response().unwrap();
         if said.status != 200 {
             break said;
         }

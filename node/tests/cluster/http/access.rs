@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use quipu_node::config::http::Token;
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
+use quipu_testkit::http::{Connection, Response};
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use super::web::{Line, Said};
-
-pub(super) fn token(secret: &str) -> Token {
+pub(crate) fn token(secret: &str) -> Token {
     Token {
         name: secret.to_owned(),
         sha256: digest(&SHA256, secret.as_bytes()).as_ref().try_into().unwrap(),
@@ -22,7 +21,7 @@ pub(super) fn token(secret: &str) -> Token {
 }
 
 /// Changes the configuration in a node's directory.
-pub(super) fn edit(dir: &Path, change: impl FnOnce(&mut ConfigFile)) {
+pub(crate) fn edit(dir: &Path, change: impl FnOnce(&mut ConfigFile)) {
     let mut config = ConfigFile::read(dir).unwrap();
     change(&mut config);
     std::fs::write(dir.join(CONFIG_FILE), config.to_toml()).unwrap();
@@ -34,7 +33,7 @@ pub(super) fn certificate(dir: &Path) -> CertificateDer<'static> {
 }
 
 /// Opens a TLS connection that trusts only `certificate`. Requests fail if the server has another.
-pub(super) fn connect_tls(address: SocketAddr, certificate: &CertificateDer<'static>, host: &str) -> Line {
+pub(super) fn connect_tls(address: SocketAddr, certificate: &CertificateDer<'static>, host: &str) -> Connection {
     let mut roots = RootCertStore::empty();
     roots.add(certificate.clone()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -43,42 +42,37 @@ pub(super) fn connect_tls(address: SocketAddr, certificate: &CertificateDer<'sta
     let session = ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap();
     let stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    Line::over(host.to_owned(), StreamOwned::new(session, stream))
+    Connection::over(host, StreamOwned::new(session, stream))
 }
 
 /// Sends a request without a body, and reads the response.
-pub(super) fn request(mut line: Line, request: &str, headers: &[(&str, &str)]) -> Said {
-    line.ask(request, headers, b"");
-    line.answer().unwrap_or_else(|| panic!("no response to {request}"))
+pub(super) fn request(mut line: Connection, request: &str, headers: &[(&str, &str)]) -> Response {
+    line.request(request, headers, b"").unwrap()
 }
 
 /// Logs in at `path`.
-pub(super) fn log_in(mut line: Line, path: &str, secret: &str, headers: &[(&str, &str)]) -> Said {
+pub(super) fn log_in(mut line: Connection, path: &str, secret: &str, headers: &[(&str, &str)]) -> Response {
     let headers = [headers, &[("Content-Type", "application/json")]].concat();
-    line.ask(
-        &format!("POST {path}"),
-        &headers,
-        format!(r#"{{"token": "{secret}"}}"#).as_bytes(),
-    );
-    line.answer().unwrap()
+    let body = format!(r#"{{"token": "{secret}"}}"#);
+    line.request(&format!("POST {path}"), &headers, body.as_bytes())
+        .unwrap()
 }
 
 /// The `Cookie` header for the session that a login has started.
-pub(super) fn cookie(login: &Said) -> &str {
-    assert_eq!(login.status, 204, "{}", String::from_utf8_lossy(&login.body));
+pub(super) fn cookie(login: &Response) -> &str {
+    assert_eq!(login.status, 204, "{}", login.text());
     login.header("set-cookie").unwrap().split(';').next().unwrap()
 }
 
 /// Opens an event stream, and reads its first heartbeat.
-pub(super) fn subscribe(mut line: Line, path: &str, headers: &[(&str, &str)]) -> Line {
-    line.ask(&format!("GET {path}"), headers, b"");
-    assert_eq!(line.head().expect("no response to a subscription").status, 200);
+pub(super) fn subscribe(line: Connection, path: &str, headers: &[(&str, &str)]) -> Connection {
+    let mut line = line.subscribe(path, headers);
     line.event().expect("no heartbeat");
     line
 }
 
 /// The next transaction in an event stream; `None` if the stream ends first.
-pub(super) fn next_transaction(stream: &mut Line) -> Option<String> {
-    let event = std::iter::from_fn(|| stream.event()).find(|event| event.name == "transaction")?;
+pub(super) fn next_transaction(stream: &mut Connection) -> Option<String> {
+    let event = stream.events("transaction").next()?;
     Some(event.data["id"].as_str().unwrap().to_owned())
 }

@@ -7,6 +7,7 @@ use quipu_ledger::policy::{Owner, Policy};
 use quipu_ledger::proof::StateProof;
 use quipu_ledger::{asset, codec};
 use quipu_node::clock;
+use quipu_testkit::http;
 use serde_json::{Value, json};
 
 use super::bank::{Bank, pay, row, rows, text};
@@ -286,7 +287,9 @@ fn an_upgrade_that_a_node_is_not_ready_for_is_refused_and_not_left_pending() {
     let governor = Governor::new(&served.network, served.network.client());
     let upgrade = governor.sign(vec![governor.upgrade(Level::POLICIES)]);
     let kind = [("Content-Type", "application/octet-stream")];
-    let problem = super::web::ask(served.address, "POST /v1/transactions", &kind, upgrade.bytes()).expect(409);
+    let problem = http::request(served.address, "POST /v1/transactions", &kind, upgrade.bytes())
+        .unwrap()
+        .expect(409);
     assert_eq!(problem["code"], "nodes_not_ready");
     assert!(
         text(&problem["detail"]).ends_with("(start or remove): node3"),

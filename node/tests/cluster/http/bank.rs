@@ -3,11 +3,11 @@
 use quipu_ledger::asset::AssetAction;
 use quipu_ledger::operation::Operation;
 use quipu_node::config::http::HttpSettings;
+use quipu_testkit::http::{Response, get};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use super::Served;
-use super::web::{Said, get};
 use crate::governed::{Governor, instruct, payment};
 
 pub(super) struct Bank {
@@ -50,7 +50,7 @@ impl Bank {
         result
     }
 
-    pub(super) fn get(&self, path: &str) -> Said {
+    pub(super) fn get(&self, path: &str) -> Response {
         get(self.served.address, path)
     }
 

@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use quipu_testkit::http::{Connection, Event, get};
+
 use super::Served;
-use super::web::{Event, Line, get};
 
 /// A subscriber that goes on after the last id that it has seen.
 struct Reader {
     address: SocketAddr,
     query: &'static str,
     last: String,
-    line: Line,
+    line: Connection,
 }
 
 impl Reader {
@@ -26,20 +27,11 @@ impl Reader {
         }
     }
 
-    fn connect(address: SocketAddr, query: &str, last: &str) -> Line {
-        let mut line = Line::open(address);
-        let headers = [("Last-Event-ID", last)];
-        line.ask(
-            &format!("GET /v1/events?{query}"),
-            &headers[usize::from(last.is_empty())..],
-            b"",
-        );
-        let said = line.head().unwrap();
-        assert_eq!(
-            (said.status, said.header("content-type")),
-            (200, Some("text/event-stream"))
-        );
-        line
+    fn connect(address: SocketAddr, query: &str, last: &str) -> Connection {
+        let headers = &[("Last-Event-ID", last)][usize::from(last.is_empty())..];
+        Connection::open(address)
+            .unwrap()
+            .subscribe(&format!("/v1/events?{query}"), headers)
     }
 
     fn next(&mut self) -> Event {

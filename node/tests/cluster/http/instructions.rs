@@ -8,11 +8,11 @@ use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Policy;
 use quipu_node::api::http::instructions_json;
 use quipu_node::config::http::HttpSettings;
+use quipu_testkit::http::{Connection, get};
 use quipu_testkit::reserve_address;
 use serde_json::{Value, json};
 
 use super::bank::{Bank, pay, row, rows, text};
-use super::web::{Line, get};
 use crate::governed::{euro, instruction_id, name, namespace, payment};
 
 /// A transfer of 5 units from `client/a` to `client/b`, without guards.
@@ -108,10 +108,8 @@ fn a_node_explains_transactions_by_its_state_and_not_by_their_claims() {
 }
 
 /// The event id of the next transaction, and the id of its first instruction.
-fn next_instruction(stream: &mut Line) -> (String, String) {
-    let event = std::iter::from_fn(|| stream.event())
-        .find(|event| event.name == "transaction")
-        .unwrap();
+fn next_instruction(stream: &mut Connection) -> (String, String) {
+    let event = stream.events("transaction").next().unwrap();
     (event.id, row(&event.data["instructions"][0], "id"))
 }
 
@@ -135,10 +133,9 @@ fn a_stream_follows_an_account_and_resumes() {
     ];
     let from = text(&bank.read("/v1/governance")["height"]).parse::<u64>().unwrap() + 1;
     let open = |query: &str, headers: &[(&str, &str)]| {
-        let mut stream = Line::open(address);
-        stream.ask(&format!("GET /v1/events?from={from}&{query}"), headers, b"");
-        assert_eq!(stream.head().unwrap().status, 200);
-        stream
+        Connection::open(address)
+            .unwrap()
+            .subscribe(&format!("/v1/events?from={from}&{query}"), headers)
     };
     let mut streams = filters.map(|(query, _)| open(query, &[]));
     let transactions = [

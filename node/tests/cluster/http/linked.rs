@@ -15,12 +15,11 @@ use quipu_ledger::shard::{Bucket, BucketSet, MoveKind, MoveStep, Ring, ShardReco
 use quipu_ledger::step::Step;
 use quipu_node::clock;
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
-use quipu_testkit::reserve_address;
+use quipu_testkit::{http, reserve_address};
 use serde_json::{Value, json};
 
 use super::Served;
 use super::bank::{Bank, pay, row, rows, text};
-use super::web::ask;
 use crate::governed::{WAIT, account, instruct, name, namespace};
 use crate::operations::wait_for;
 
@@ -219,7 +218,7 @@ fn an_intent_is_in_doubt_with_its_keys_until_it_is_finished() {
     assert_eq!(doubt("/v1/state/default/free", 200), "-");
     assert_eq!(doubt(&format!("{accounts}c"), 200), "-");
     let raw = [("Accept", "application/octet-stream")];
-    let raw = ask(bank.served.address, "GET /v1/state/default/old", &raw, b"");
+    let raw = http::request(bank.served.address, "GET /v1/state/default/old", &raw, b"").unwrap();
     assert_eq!(
         (&raw.body[..], raw.header("quipu-in-doubt")),
         (&b"1"[..], Some(&*swap_id))

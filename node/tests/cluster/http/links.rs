@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
+use quipu_testkit::http::{self, Connection};
 use quipu_testkit::{by_tier, reserve_address};
 
 use super::Served;
 use super::access::edit;
-use super::web::{Line, ask};
 
 #[test]
 fn both_listeners_serve_ipv6_and_ipv4_mapped_addresses() {
@@ -23,11 +23,19 @@ fn both_listeners_serve_ipv6_and_ipv4_mapped_addresses() {
         let operations = |dir: &Path| edit(dir, |config| config.operations.listen = Some((listen, port).into()));
         let served = Served::start_in(1, operations, |http| http.listen.set_ip(listen));
         let api = SocketAddr::new(connect, served.address.port());
-        ask(api, "GET /v1/status", &[("Origin", &format!("http://{api}"))], b"").expect(200);
-        ask(api, "GET /v1/status", &[("Host", "[::1]")], b"").expect(200);
-        ask(api, "GET /v1/status", &[("Host", "[::1].example")], b"").refused(421, "wrong_host");
+        http::request(api, "GET /v1/status", &[("Origin", &format!("http://{api}"))], b"")
+            .unwrap()
+            .expect(200);
+        http::request(api, "GET /v1/status", &[("Host", "[::1]")], b"")
+            .unwrap()
+            .expect(200);
+        http::request(api, "GET /v1/status", &[("Host", "[::1].example")], b"")
+            .unwrap()
+            .refused(421, "wrong_host");
         // Without a token, this is allowed only from a loopback address.
-        ask((connect, port).into(), "PUT /log", &[], b"warn").expect(200);
+        http::request(SocketAddr::new(connect, port), "PUT /log", &[], b"warn")
+            .unwrap()
+            .expect(200);
     }
 }
 
@@ -39,15 +47,15 @@ pub(super) fn an_upload_may_take_longer_than_any_timeout_while_it_makes_progress
         ("Content-Type", "application/octet-stream"),
         ("Content-Length", &length),
     ];
-    let mut line = Line::open(served.address);
-    line.ask("POST /v1/transactions?timeout=10", &headers, b"");
+    let mut line = Connection::open(served.address).unwrap();
+    line.send("POST /v1/transactions?timeout=10", &headers, b"");
     let (slow, rest) = transaction.bytes().split_at(11);
     for byte in slow {
         assert!(line.write(&[*byte]));
         std::thread::sleep(Duration::from_secs(1));
     }
     line.write(rest);
-    assert_eq!(line.answer().unwrap().expect(200)["status"], "applied");
+    assert_eq!(line.response().unwrap().expect(200)["status"], "applied");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The HTTP API of real nodes: routes, access control, event streams and isolation of misbehaving clients.
 
 mod abuse;
-mod access;
+pub(crate) mod access;
 mod application_rules;
 mod assets;
 mod bank;
@@ -12,21 +12,20 @@ mod instructions;
 mod linked;
 mod links;
 mod nginx;
-use crate::processes;
 mod proxy;
 mod reload;
 mod routes;
 mod rules;
-pub(crate) mod web;
 
 use std::net::SocketAddr;
 use std::path::Path;
 
-use processes::{Processes, put};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::config::http::HttpSettings;
-use quipu_testkit::reserve_address;
+use quipu_testkit::{http, reserve_address};
 use serde_json::Value;
+
+use crate::processes::{Processes, put};
 
 /// A network whose first node serves HTTP.
 struct Served {
@@ -73,6 +72,8 @@ impl Served {
     /// Submits it, and answers with what came of it.
     fn submit(&self, transaction: &SignedTransaction) -> Value {
         let kind = [("Content-Type", "application/octet-stream")];
-        web::ask(self.address, "POST /v1/transactions", &kind, transaction.bytes()).expect(200)
+        http::request(self.address, "POST /v1/transactions", &kind, transaction.bytes())
+            .unwrap()
+            .expect(200)
     }
 }

@@ -4,12 +4,12 @@ use std::fs;
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
+use quipu_testkit::http::Connection;
 use quipu_testkit::{Process, reserve_address};
 use tempfile::TempDir;
 
 use super::access::{certificate, connect_tls};
 use super::rules::certify;
-use super::web::Line;
 
 /// A running nginx. It is killed when dropped.
 pub(super) struct Nginx {
@@ -53,7 +53,7 @@ impl Nginx {
     }
 
     /// Opens a TLS connection whose requests have this `Host` header.
-    pub(super) fn connect(&self, host: &str) -> Line {
+    pub(super) fn connect(&self, host: &str) -> Connection {
         connect_tls(self.address, &certificate(self.dir.path()), host)
     }
 }

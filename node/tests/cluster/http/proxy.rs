@@ -8,11 +8,11 @@ use std::time::Duration;
 use quipu_node::config::CONFIG_FILE;
 use quipu_node::config::http::HttpSettings;
 use quipu_testkit::by_tier;
+use quipu_testkit::http::{self, Connection};
 
 use super::Served;
 use super::access::{cookie, log_in, next_transaction, request, subscribe, token};
 use super::nginx::Nginx;
-use super::web::{Line, ask};
 
 const MANUAL: &str = include_str!("../../../../docs/proxies.md");
 const HOST: &str = "ledger.example.org";
@@ -51,11 +51,12 @@ fn documented_node(tune: impl Fn(&mut HttpSettings)) -> Served {
     })
 }
 
-fn submit(served: &Served, mut line: Line, key: &str) -> String {
+fn submit(served: &Served, mut line: Connection, key: &str) -> String {
     let transaction = served.put(key, "value");
     let headers = [BEARER, ("Content-Type", "application/octet-stream")];
-    line.ask("POST /quipu/v1/transactions", &headers, transaction.bytes());
-    line.answer().unwrap().expect(200);
+    line.request("POST /quipu/v1/transactions", &headers, transaction.bytes())
+        .unwrap()
+        .expect(200);
     transaction.id().to_string()
 }
 
@@ -121,7 +122,7 @@ fn the_configuration_in_the_manual_serves_everything_under_a_sub_path() {
 }
 
 /// Sends requests until one is refused, and returns the address that the refusal names.
-fn limited_address(mut send: impl FnMut() -> super::web::Said) -> String {
+fn limited_address(mut send: impl FnMut() -> http::Response) -> String {
     let refusal = (0..1000).map(|_| send()).find(|said| said.status == 429).unwrap();
     refusal.json()["detail"]
         .as_str()
@@ -137,7 +138,7 @@ fn quotas_apply_to_the_forwarded_address_only_if_the_proxy_is_trusted() {
     let forged = [BEARER, ("X-Forwarded-For", "192.0.2.1")];
     let untrusting = Served::start(1, |http| http.requests_per_second = 1);
     assert_eq!(
-        limited_address(|| ask(untrusting.address, "GET /", &forged, b"")),
+        limited_address(|| http::request(untrusting.address, "GET /", &forged, b"").unwrap()),
         "127.0.0.1"
     );
 
@@ -161,7 +162,7 @@ fn quotas_apply_to_the_forwarded_address_only_if_the_proxy_is_trusted() {
 fn one_client_behind_a_trusted_proxy_cannot_take_all_connections() {
     let served = documented_node(|http| http.max_connections = 8);
     let from = |client| [BEARER, ("X-Forwarded-For", client)];
-    let open = || Line::open(served.address);
+    let open = || Connection::open(served.address).unwrap();
     let _streams = [(); 4].map(|()| subscribe(open(), "/v1/events", &from("192.0.2.1")));
     request(open(), "GET /v1/status", &from("192.0.2.1")).refused(429, "too_many_requests");
     request(open(), "GET /v1/status", &from("192.0.2.2")).expect(200);

@@ -6,13 +6,13 @@ use std::path::Path;
 
 use quipu_node::config::http::{HttpSettings, Tls};
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
+use quipu_testkit::http::{self, Connection, get};
 use quipu_testkit::reserve_address;
 use rustix::process::Signal;
 
 use super::Served;
 use super::access::{certificate, connect_tls, cookie, edit, log_in, next_transaction, request, subscribe, token};
 use super::rules::certify;
-use super::web::{Line, ask, get};
 
 const RELOADED: &str = "reloaded the log filter";
 const FAILED: &str = "reload failed";
@@ -40,8 +40,12 @@ fn set_tokens(served: &Served, secrets: &[&str]) {
 #[test]
 fn revoking_a_token_ends_its_logins_and_streams_and_no_others() {
     let served = Served::start(1, |_| {});
-    let open = || Line::open(served.address);
-    let status = |header: (&str, &str)| ask(served.address, "GET /v1/status", &[header], b"").status;
+    let open = || Connection::open(served.address).unwrap();
+    let status = |header: (&str, &str)| {
+        http::request(served.address, "GET /v1/status", &[header], b"")
+            .unwrap()
+            .status
+    };
     let mut anonymous = subscribe(open(), "/v1/events", &[]);
     set_tokens(&served, &["kept", "revoked"]);
     assert_eq!(get(served.address, "/v1/status").status, 401);
@@ -57,7 +61,9 @@ fn revoking_a_token_ends_its_logins_and_streams_and_no_others() {
 
     let transaction = served.put("a", "1");
     let headers = [kept[0], ("Content-Type", "application/octet-stream")];
-    ask(served.address, "POST /v1/transactions", &headers, transaction.bytes()).expect(200);
+    http::request(served.address, "POST /v1/transactions", &headers, transaction.bytes())
+        .unwrap()
+        .expect(200);
     assert_eq!(next_transaction(&mut anonymous), None);
     for mut stream in revoked_streams {
         assert_eq!(next_transaction(&mut stream), None);

@@ -5,17 +5,17 @@ use quipu_crypto::merkle::{self, InclusionProof};
 use quipu_ledger::block::Block;
 use quipu_ledger::proof::StateProof;
 use quipu_ledger::receipt::Receipt;
+use quipu_testkit::http::{self, Response, get};
 use serde_json::{Value, json};
 
 use super::Served;
-use super::web::{Said, ask, get};
 
 const BYTES: [(&str, &str); 1] = [("Content-Type", "application/octet-stream")];
 const RAW: [(&str, &str); 1] = [("Accept", "application/octet-stream")];
 
-fn raw(served: &Served, path: &str) -> Said {
-    let said = ask(served.address, &format!("GET {path}"), &RAW, b"");
-    assert_eq!(said.status, 200, "{path}: {}", String::from_utf8_lossy(&said.body));
+fn raw(served: &Served, path: &str) -> Response {
+    let said = http::request(served.address, &format!("GET {path}"), &RAW, b"").unwrap();
+    assert_eq!(said.status, 200, "{path}: {}", said.text());
     assert_eq!(said.header("content-type"), Some("application/octet-stream"));
     said
 }
@@ -217,7 +217,9 @@ fn every_node_tells_where_all_of_them_stand() {
 #[test]
 fn an_invalid_request_is_answered_with_what_is_wrong() {
     let served = Served::start(1, |_| {});
-    let submit = |body: &[u8], headers: &[(&str, &str)]| ask(served.address, "POST /v1/transactions", headers, body);
+    let submit = |body: &[u8], headers: &[(&str, &str)]| {
+        http::request(served.address, "POST /v1/transactions", headers, body).unwrap()
+    };
     submit(b"short", &BYTES).refused(400, "malformed");
     submit(&[0; 100], &BYTES).refused(400, "malformed");
     submit(&vec![0; 400_000], &BYTES).refused(413, "too_large");
@@ -236,7 +238,7 @@ fn an_invalid_request_is_answered_with_what_is_wrong() {
     get(served.address, "/v1/transactions/12").refused(400, "invalid_request");
     get(served.address, "/v1/nowhere").refused(404, "no_route");
     get(served.address, "/../node.toml").refused(404, "no_route");
-    let wrong = ask(served.address, "DELETE /v1/blocks", &[], b"");
+    let wrong = http::request(served.address, "DELETE /v1/blocks", &[], b"").unwrap();
     wrong.refused(405, "wrong_method");
     assert!(wrong.header("allow").unwrap().contains("GET"));
 }
@@ -260,11 +262,8 @@ fn the_page_and_the_description_are_served_with_what_browsers_must_know() {
         let method = if item.get("get").is_some() { "GET" } else { "POST" };
         // A stream would not end.
         if path != "/v1/events" {
-            let said = ask(served.address, &format!("{method} {path}"), &[], b"");
-            assert!(
-                said.status != 405 && !String::from_utf8_lossy(&said.body).contains("no_route"),
-                "{path}"
-            );
+            let said = http::request(served.address, &format!("{method} {path}"), &[], b"").unwrap();
+            assert!(said.status != 405 && !said.text().contains("no_route"), "{path}");
         }
     }
 }

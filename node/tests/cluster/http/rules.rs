@@ -7,6 +7,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use quipu_node::config::http::{HttpSettings, Tls, Token};
+use quipu_testkit::http::{self, Connection, get};
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -15,7 +16,6 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::Served;
 use super::processes::Processes;
-use super::web::{Line, ask, get};
 
 const SECRET: &str = "a token that only this test knows";
 
@@ -29,12 +29,14 @@ fn token() -> Token {
 #[test]
 fn no_page_of_another_site_can_use_a_node_on_this_machine() {
     let served = Served::start(1, |http| http.origins = vec!["https://app.example.org".to_owned()]);
-    let with = |headers: &[(&str, &str)]| ask(served.address, "GET /v1/status", headers, b"");
+    let with = |headers: &[(&str, &str)]| http::request(served.address, "GET /v1/status", headers, b"").unwrap();
     with(&[("Host", "evil.example")]).refused(421, "wrong_host");
     with(&[("Origin", "https://evil.example")]).refused(403, "foreign_origin");
     let transaction = served.put("a", "b");
     let forged = [("Origin", "null"), ("Content-Type", "application/octet-stream")];
-    ask(served.address, "POST /v1/transactions", &forged, transaction.bytes()).refused(403, "foreign_origin");
+    http::request(served.address, "POST /v1/transactions", &forged, transaction.bytes())
+        .unwrap()
+        .refused(403, "foreign_origin");
     let friend = with(&[("Origin", "https://app.example.org")]);
     assert_eq!(friend.status, 200);
     assert_eq!(
@@ -54,22 +56,36 @@ fn with_tokens_nothing_of_the_ledger_is_told_without_one() {
     }
     assert_eq!(get(served.address, "/").status, 200, "the page, where one logs in");
     let bearer = format!("Bearer {SECRET}");
-    let shown = ask(served.address, "GET /v1/status", &[("Authorization", &bearer)], b"");
+    let shown = http::request(served.address, "GET /v1/status", &[("Authorization", &bearer)], b"").unwrap();
     assert_eq!(shown.status, 200);
 
     let json = [("Content-Type", "application/json")];
-    ask(served.address, "POST /login", &json, br#"{"token": "wrong"}"#).refused(401, "unauthorized");
+    http::request(served.address, "POST /login", &json, br#"{"token": "wrong"}"#)
+        .unwrap()
+        .refused(401, "unauthorized");
     let login = format!(r#"{{"token": "{SECRET}"}}"#);
-    let login = ask(served.address, "POST /login", &json, login.as_bytes());
+    let login = http::request(served.address, "POST /login", &json, login.as_bytes()).unwrap();
     let cookie = login.header("set-cookie").unwrap();
     assert!(
         cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"),
         "{cookie}"
     );
     let cookie = [("Cookie", cookie.split(';').next().unwrap())];
-    assert_eq!(ask(served.address, "GET /v1/status", &cookie, b"").status, 200);
-    assert_eq!(ask(served.address, "POST /logout", &cookie, b"").status, 204);
-    ask(served.address, "GET /v1/status", &cookie, b"").refused(401, "unauthorized");
+    assert_eq!(
+        http::request(served.address, "GET /v1/status", &cookie, b"")
+            .unwrap()
+            .status,
+        200
+    );
+    assert_eq!(
+        http::request(served.address, "POST /logout", &cookie, b"")
+            .unwrap()
+            .status,
+        204
+    );
+    http::request(served.address, "GET /v1/status", &cookie, b"")
+        .unwrap()
+        .refused(401, "unauthorized");
 }
 
 /// Makes a certificate for `localhost` in a node's directory.
@@ -138,20 +154,21 @@ fn a_certificate_serves_callers_that_check_it() {
     assert!(answer.is_empty() || answer.starts_with(b"HTTP/1."), "{answer:?}");
     // These begin a handshake, or not even that, and never go on.
     let mut silent = [b"".as_slice(), b"\x16\x03\x01\x02\x00\x01"].map(|begun| {
-        let mut line = Line::open(served.address);
+        let mut line = Connection::open(served.address).unwrap();
         assert!(line.write(begun));
         line
     });
     let stream = StreamOwned::new(client(&TLS13), connect());
-    let mut line = Line::over("localhost".to_owned(), stream);
+    let mut line = Connection::over("localhost", stream);
     let bearer = format!("Bearer {SECRET}");
-    line.ask("GET /v1/status", &[("Authorization", &bearer)], b"");
-    line.answer().unwrap().expect(200);
+    line.request("GET /v1/status", &[("Authorization", &bearer)], b"")
+        .unwrap()
+        .expect(200);
     // A client without TLS gets no answer, and does not disturb the others.
-    let mut plain = Line::open(served.address);
-    plain.ask("GET /v1/status", &[], b"");
+    let mut plain = Connection::open(served.address).unwrap();
+    plain.send("GET /v1/status", &[], b"");
     assert!(plain.is_ended());
-    assert!(silent.iter_mut().all(Line::is_ended));
+    assert!(silent.iter_mut().all(Connection::is_ended));
 }
 
 #[test]

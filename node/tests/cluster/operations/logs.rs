@@ -9,10 +9,10 @@ use std::time::Duration;
 use quipu_node::config::{CONFIG_FILE, ConfigFile};
 use quipu_node::telemetry::logging;
 use quipu_node::telemetry::logging::LogFilter;
-use quipu_testkit::{Process, reserve_address, wait_until};
+use quipu_testkit::{Process, http, reserve_address, wait_until};
 use rustix::process::Signal;
 
-use super::{exchange, get, value, wait_for, watched};
+use super::{get, value, wait_for, watched};
 use crate::processes::{Processes, program};
 
 const DROPPED: &str = "quipu_log_lines_dropped_total";
@@ -33,10 +33,9 @@ fn verbose_node() -> (Processes, SocketAddr) {
 
 /// Makes the node log this many lines of 50 kB.
 fn log_long_lines(address: SocketAddr, count: usize) {
-    let request = "PUT /log HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer secret\r\nConnection: close\r\n\
-                   Content-Length: 4\r\n\r\ninfo";
+    let headers = [("Host", "x"), ("Authorization", "Bearer secret")];
     for _ in 0..count {
-        let answer = exchange(address, request.as_bytes()).expect("the node is blocked");
+        let answer = http::request(address, "PUT /log", &headers, b"info").expect("the node is blocked");
         assert_eq!(answer.status, 200);
     }
 }
@@ -55,7 +54,7 @@ fn a_log_that_cannot_be_written_is_counted_and_the_node_runs() {
         let node = node_logging_to(&network, shell, stderr);
         wait_for(addresses[0], "/readyz", 200, "true");
         wait_until("lines are counted", || {
-            value(&get(addresses[0], "/metrics").body, DROPPED) > 0.0
+            value(&get(addresses[0], "/metrics").text(), DROPPED) > 0.0
         });
         node.stop();
     }
@@ -84,7 +83,7 @@ fn a_pipe_that_is_not_read_blocks_neither_the_node_nor_its_exit() {
     let node = node_logging_to(&network, Command::new(program()), pipe.try_clone().unwrap());
     wait_for(address, "/readyz", 200, "true");
     log_long_lines(address, 30);
-    assert!(value(&get(address, "/metrics").body, DROPPED) > 0.0);
+    assert!(value(&get(address, "/metrics").text(), DROPPED) > 0.0);
     wait_for(address, "/readyz", 200, "true");
 
     fs::remove_file(network.dir(0).join(CONFIG_FILE)).unwrap();

@@ -1,69 +1,45 @@
 //! What operators see of real nodes: health, metrics, logs, and what a supervisor is told.
 
-use crate::processes;
 mod logs;
 mod reference;
 mod supervisor;
 mod upgrade;
 
-use std::io::{Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use processes::{Processes, put};
 use quipu_client::protocol::ResponseBody;
 use quipu_node::api::admin::metrics::CATALOGUE;
 use quipu_node::config::ConfigFile;
 use quipu_node::config::http::{HttpSettings, Tls, Token};
 use quipu_node::start;
+use quipu_testkit::http::{self, Connection, Response};
 use quipu_testkit::reserve_address;
 
-/// An answer of the operations endpoint.
-#[derive(Debug)]
-struct Told {
-    status: u16,
-    head: String,
-    body: String,
-}
-
-/// Sends these bytes, and reads until the other side closes.
-fn exchange(address: SocketAddr, request: &[u8]) -> Option<Told> {
-    let mut stream = TcpStream::connect(address).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    // The node may refuse the request and close the connection before it has read everything.
-    let _ = stream.write_all(request);
-    let mut answer = Vec::new();
-    let _ = stream.read_to_end(&mut answer);
-    let answer = String::from_utf8(answer).unwrap();
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    let status = head.split(' ').nth(1)?.parse().ok()?;
-    Some(Told {
-        status,
-        head: head.to_owned(),
-        body: body.to_owned(),
-    })
-}
+use crate::http::access::token;
+use crate::processes::{Processes, put};
 
 /// The host name is not one of the node's, because read-only requests may use any.
-fn question(path: &str) -> String {
-    format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+fn try_get(address: SocketAddr, path: &str) -> io::Result<Response> {
+    http::request(address, &format!("GET {path}"), &[("Host", "x")], b"")
 }
 
-fn get(address: SocketAddr, path: &str) -> Told {
-    exchange(address, question(path).as_bytes()).expect("an answer")
+fn get(address: SocketAddr, path: &str) -> Response {
+    try_get(address, path).unwrap()
 }
 
 /// A node's metrics, or `None` if it does not serve them yet.
 pub(crate) fn metrics(address: SocketAddr) -> Option<String> {
-    let answer = exchange(address, question("/metrics").as_bytes())?;
-    (answer.status == 200).then_some(answer.body)
+    let answer = try_get(address, "/metrics").ok()?;
+    (answer.status == 200).then(|| answer.text())
 }
 
 /// Asks again until the answer has this status and holds this text.
 pub(crate) fn wait_for(address: SocketAddr, path: &str, status: u16, text: &str) {
     let what = format!("{path} answers {status} with '{text}'");
-    quipu_testkit::wait_for(&what, || match exchange(address, question(path).as_bytes()) {
-        Some(told) if told.status == status && told.body.contains(text) => Ok(()),
+    quipu_testkit::wait_for(&what, || match try_get(address, path) {
+        Ok(told) if told.status == status && told.text().contains(text) => Ok(()),
         other => Err(other),
     });
 }
@@ -76,10 +52,7 @@ pub(crate) fn watched(count: usize) -> (Processes, Vec<SocketAddr>) {
         config.operations.listen = Some(addresses[next.replace(next.get() + 1)]);
         config.operations.tokens = vec![Token {
             name: "tester".to_owned(),
-            sha256: ring::digest::digest(&ring::digest::SHA256, b"secret")
-                .as_ref()
-                .try_into()
-                .unwrap(),
+            ..token("secret")
         }];
     };
     let network = Processes::make(count, |_| {}, tune);
@@ -102,7 +75,7 @@ fn a_node_says_that_it_is_ready_or_which_part_fails() {
     wait_for(addresses[0], "/readyz", 503, r#""part":"leader""#);
     let told = get(addresses[0], "/readyz");
     assert!(
-        told.head.contains("application/json") && told.body.contains("no leader is known"),
+        told.header("content-type").unwrap().contains("application/json") && told.text().contains("no leader is known"),
         "{told:?}"
     );
     (1..3).for_each(|node| network.launch(node));
@@ -131,7 +104,7 @@ fn a_silent_peer_is_unreachable_long_before_its_connection_times_out() {
     wait_for(addresses[0], "/version", 200, r#""engine":"paxos""#);
     network.kill(1);
     wait_for(addresses[0], "/metrics", 200, r#"quipu_peer_reachable{peer="node2"} 0"#);
-    let metrics = get(addresses[0], "/metrics").body;
+    let metrics = get(addresses[0], "/metrics").text();
     assert_eq!(value(&metrics, r#"quipu_peer_connected{peer="node2"}"#), 1.0);
     assert_eq!(value(&metrics, r#"quipu_peer_link_cut{peer="node2"}"#), 0.0);
     assert_eq!(value(&metrics, r#"quipu_engine_info{engine="paxos"}"#), 1.0);
@@ -154,7 +127,10 @@ fn every_metric_is_there_and_says_what_happened() {
     });
     // After an election, the new leader adds a block.
     let before = converged_height();
-    let all: Vec<String> = addresses.iter().map(|address| get(*address, "/metrics").body).collect();
+    let all: Vec<String> = addresses
+        .iter()
+        .map(|address| get(*address, "/metrics").text())
+        .collect();
     let executed = before.get() as f64..=converged_height().get() as f64;
     for metrics in &all {
         assert!(metrics.ends_with("# EOF\n"));
@@ -195,31 +171,25 @@ fn the_log_filter_is_changed_from_this_machine_or_with_a_token_and_by_no_web_pag
     network.launch(0);
     let address = addresses[0];
     wait_for(address, "/readyz", 200, "true");
-    let put = |headers: &str, body: &str| {
-        let length = body.len();
-        let request =
-            format!("PUT /log HTTP/1.1\r\nConnection: close\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
-        exchange(address, request.as_bytes()).unwrap().status
+    let send = |headers: &[(&str, &str)], body: &str| {
+        let response = http::request(address, "PUT /log", headers, body.as_bytes());
+        response.unwrap().status
     };
-    assert_eq!(put("Host: ledger.example\r\n", "trace"), 421);
-    assert_eq!(
-        put("Host: localhost\r\nOrigin: http://ledger.example\r\n", "trace"),
-        403
-    );
-    assert_eq!(put("Host: localhost\r\nAuthorization: Bearer guess\r\n", "trace"), 401);
-    assert_eq!(
-        put("Host: ledger.example\r\nAuthorization: Bearer secret\r\n", "warn"),
-        200
-    );
-    assert_eq!(put("Host: localhost\r\n", "info"), 200);
-    assert_eq!(put("Host: localhost\r\n", "quipu_node=loud"), 400);
-    assert_eq!(put("Host: localhost\r\n", &"a".repeat(10_000)), 413);
-    assert!(get(address, "/log").body.contains(r#""filter":"info""#));
+    let (local, remote) = (("Host", "localhost"), ("Host", "ledger.example"));
+    assert_eq!(send(&[remote], "trace"), 421);
+    assert_eq!(send(&[local, ("Origin", "http://ledger.example")], "trace"), 403);
+    assert_eq!(send(&[local, ("Authorization", "Bearer guess")], "trace"), 401);
+    assert_eq!(send(&[remote, ("Authorization", "Bearer secret")], "warn"), 200);
+    assert_eq!(send(&[local], "info"), 200);
+    assert_eq!(send(&[local], "quipu_node=loud"), 400);
+    assert_eq!(send(&[local], &"a".repeat(10_000)), 413);
+    assert!(get(address, "/log").text().contains(r#""filter":"info""#));
     assert!(!network.logged(0).contains("DEBUG"));
-    assert_eq!(put("Host: localhost\r\n", "info,quipu_node::api::http=debug"), 200);
-    assert!(get(address, "/log").body.contains("quipu_node::api::http=debug"));
+    assert_eq!(send(&[local], "info,quipu_node::api::http=debug"), 200);
+    assert!(get(address, "/log").text().contains("quipu_node::api::http=debug"));
     // What is no request is worth a line at that level.
-    exchange(address, b"nonsense\r\n\r\n");
+    let mut connection = Connection::open(address).unwrap();
+    connection.write(b"nonsense\r\n\r\n");
     network.wait_for_log(0, "DEBUG");
 }
 
@@ -231,17 +201,9 @@ fn a_malformed_or_endless_request_costs_only_its_own_connection() {
     wait_for(address, "/readyz", 200, "true");
     assert_eq!(get(address, "/").status, 404);
     assert_eq!(get(address, "/metrics/../../etc/passwd").status, 404);
-    assert_eq!(
-        exchange(address, b"DELETE /log HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-            .unwrap()
-            .status,
-        405
-    );
-    let long = format!(
-        "GET /livez HTTP/1.1\r\nHost: x\r\nCookie: {}\r\n\r\n",
-        "a".repeat(1 << 20)
-    );
-    let told = exchange(address, long.as_bytes());
+    let deletion = http::request(address, "DELETE /log", &[("Host", "x")], b"");
+    assert_eq!(deletion.unwrap().status, 405);
+    let told = http::request(address, "GET /livez", &[("Cookie", &"a".repeat(1 << 20))], b"").ok();
     assert!(told.is_none_or(|told| told.status == 431));
     // Each begins a request and never ends it.
     let silent: Vec<TcpStream> = (0..40)

@@ -2,10 +2,11 @@
 
 use std::fs;
 
+use quipu_testkit::http::Response;
 use quipu_testkit::wait_for;
 use serde_json::json;
 
-use super::{Gateway, Response};
+use super::Gateway;
 use crate::run::network::Network;
 use crate::run::text;
 

@@ -1,17 +1,18 @@
 //! A write with an `Idempotency-Key` takes effect once. `lying_node::repeats` has the cases with dishonest nodes.
 
-use std::io::Write as _;
-use std::net::{SocketAddr, TcpStream};
+use std::io;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use quipu_crypto::random;
 use quipu_node::clock::wall;
+use quipu_testkit::http::{Connection, Response};
 use quipu_testkit::{Process, by_tier, wait_for, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{Gateway, Response, try_send};
+use super::Gateway;
 use crate::run::network::{Network, signal, wait_for_leader};
 use crate::run::{daemon, text};
 
@@ -36,13 +37,17 @@ impl Caller {
         Self(gateway.address, format!("Bearer {}", gateway.token))
     }
 
-    pub(crate) fn try_once(&self, key: &str, (route, body): &Request) -> std::io::Result<Response> {
-        let headers = [
-            ("Authorization", &*self.1),
-            ("Content-Type", "application/json"),
-            ("Idempotency-Key", key),
-        ];
-        try_send(self.0, "POST", route, &headers, body.to_string().as_bytes())
+    /// Sends a request, with an idempotency key if there is one, and leaves the response unread.
+    fn begin(&self, key: Option<&str>, (route, body): &Request) -> io::Result<Connection> {
+        let mut headers = vec![("Authorization", &*self.1), ("Content-Type", "application/json")];
+        headers.extend(key.map(|key| ("Idempotency-Key", key)));
+        let mut connection = Connection::open(self.0)?;
+        connection.send(&format!("POST {route}"), &headers, body.to_string().as_bytes());
+        Ok(connection)
+    }
+
+    pub(crate) fn try_once(&self, key: &str, request: &Request) -> io::Result<Response> {
+        self.begin(Some(key), request)?.response()
     }
 
     /// Repeats the request until it has an outcome.
@@ -50,7 +55,7 @@ impl Caller {
     pub(crate) fn send(&self, key: &str, request: &Request) -> Response {
         wait_for("the request has an outcome", || match self.try_once(key, request) {
             Ok(response) if !matches!(response.status, 409 | 503) && response.body.ends_with(b"}") => Ok(response),
-            other => Err(other.map(|response| String::from_utf8(response.body))),
+            other => Err(other),
         })
     }
 }
@@ -178,22 +183,10 @@ fn prepared(lifetime: &str, args: &[&str]) -> (Network, Process, Gateway, Caller
 fn every_write_is_logged_before_it_has_an_outcome() {
     let (_network, node, gateway, caller) = prepared("1h", &["--timeout", "10min"]);
     node.pause();
-    let (route, body) = puts(&["a"]);
-    let body = body.to_string();
-    let send = |header: String| {
-        let mut stream = TcpStream::connect(gateway.address).unwrap();
-        let head = format!("POST {route} HTTP/1.0\r\nAuthorization: {}\r\n{header}", caller.1);
-        let length = body.len();
-        write!(
-            stream,
-            "{head}Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}"
-        )
-        .unwrap();
-        stream
-    };
-    let _burst = Vec::from_iter((0..64).map(|key| send(format!("Idempotency-Key: {key}\r\n"))));
+    let send = |key: Option<&str>| caller.begin(key, &puts(&["a"])).unwrap();
+    let _burst = Vec::from_iter((0..64).map(|key: u8| send(Some(&key.to_string()))));
     wait_until("the burst is logged", || signatures(&gateway) == 65);
-    let _without_key = send(String::new());
+    let _without_key = send(None);
     wait_until("the write without a key is logged", || signatures(&gateway) == 66);
 }
 
@@ -201,17 +194,7 @@ fn every_write_is_logged_before_it_has_an_outcome() {
 fn a_write_outlives_its_caller() {
     let (network, node, gateway, caller) = prepared("1h", &[]);
     node.pause();
-    let (mut stream, (route, body)) = (TcpStream::connect(gateway.address).unwrap(), puts(&["a"]));
-    let headers = format!(
-        "Host: h\r\nAuthorization: {}\r\nContent-Type: application/json\r\nIdempotency-Key: k",
-        caller.1
-    );
-    let length = body.to_string().len();
-    write!(
-        stream,
-        "POST {route} HTTP/1.1\r\n{headers}\r\nContent-Length: {length}\r\n\r\n{body}"
-    )
-    .unwrap();
+    let stream = caller.begin(Some("k"), &puts(&["a"])).unwrap();
     wait_until("the put is signed", || signatures(&gateway) == 2);
     drop(stream);
     caller.send("k", &puts(&["b"])).expect(422);

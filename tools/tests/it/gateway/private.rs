@@ -4,9 +4,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::thread;
 
+use quipu_testkit::http::Response;
 use serde_json::json;
 
-use super::{Gateway, Response};
+use super::Gateway;
 use crate::run::network::Network;
 use crate::run::{text, words};
 

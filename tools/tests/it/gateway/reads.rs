@@ -7,13 +7,14 @@ mod sharded;
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use quipu_testkit::http::{self, Connection, Response};
 use serde_json::{Value, json};
 
-use super::{Gateway, Response, try_send};
+use super::Gateway;
 use crate::run::network::Network;
 use crate::run::text;
 
@@ -52,7 +53,7 @@ impl Api {
 
     fn get(&self, path: &str, headers: &[(&str, &str)]) -> Response {
         let headers = [headers, &[("Authorization", &self.authorization)]].concat();
-        try_send(self.address, "GET", path, &headers, b"").unwrap()
+        http::request(self.address, &format!("GET {path}"), &headers, b"").unwrap()
     }
 
     #[track_caller]
@@ -63,38 +64,28 @@ impl Api {
     }
 
     fn watch(&self, query: &str, last_id: &str) -> Events {
-        let mut stream = TcpStream::connect(self.address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
-        // HTTP/1.0 has no chunked encoding.
-        let headers = format!(
-            "Host: localhost\r\nAuthorization: {}\r\nLast-Event-ID: {last_id}",
-            self.authorization
-        );
-        write!(stream, "GET /v1/events?{query} HTTP/1.0\r\n{headers}\r\n\r\n").unwrap();
-        let (mut reader, mut status) = (BufReader::new(stream), String::new());
-        reader.read_line(&mut status).unwrap();
-        assert!(status.contains(" 200 "), "{query}: {status}");
-        Events(reader)
+        let headers = [("Authorization", &*self.authorization), ("Last-Event-ID", last_id)];
+        let connection = Connection::open(self.address).unwrap();
+        Events(connection.subscribe(&format!("/v1/events?{query}"), &headers))
     }
 }
 
 /// The id and the data of each event that has data.
-struct Events(BufReader<TcpStream>);
+struct Events(Connection);
 
 impl Iterator for Events {
     type Item = (String, Value);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (mut id, started) = (String::new(), Instant::now());
-        for line in (&mut self.0).lines().map(Result::unwrap) {
+        let started = Instant::now();
+        loop {
             assert!(started.elapsed() < PATIENCE, "the stream has only keep-alives");
-            match line.split_once(": ") {
-                Some(("id", new)) => id = new.to_owned(),
-                Some(("data", data)) => return Some((id, serde_json::from_str(data).unwrap())),
-                _ => {}
+            match self.0.event() {
+                Ok(event) if event.data.is_null() => {}
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return None,
+                event => return Some(event.map(|event| (event.id, event.data)).unwrap()),
             }
         }
-        None
     }
 }
 

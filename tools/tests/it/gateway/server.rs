@@ -5,10 +5,11 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
 
+use quipu_testkit::http::{self, Response};
 use quipu_testkit::{SshAgent, find_program, skip, wait_until};
 use rustix::process::Signal;
 
-use super::{Gateway, Response, try_send};
+use super::Gateway;
 use crate::run::network::Network;
 use crate::run::{said, text, words};
 
@@ -52,7 +53,7 @@ fn unsafe_or_unusable_settings_are_refused() {
 fn it_starts_before_the_network_and_answers_its_requests_before_it_stops() {
     let network = Network::created(1);
     let gateway = Gateway::start(network.dir(), &network.path("gateway"), &[]);
-    let probe = |path| try_send(gateway.address, "GET", path, &[], b"").unwrap().status;
+    let probe = |path| http::get(gateway.address, path).status;
     assert_eq!([probe("/livez"), probe("/readyz")], [200, 503]);
     network.ok("network up --detach");
     wait_until("the gateway is ready", || probe("/readyz") == 200);
@@ -100,7 +101,7 @@ fn it_serves_tls_and_reloads_only_a_valid_certificate() {
         )
     };
     assert_eq!(probe().expect(0).out, "ok\n");
-    assert!(try_send(gateway.address, "GET", "/livez", &[], b"").is_err());
+    assert!(http::request(gateway.address, "GET /livez", &[], b"").is_err());
 
     fs::write(network.path("tls.key"), "").unwrap();
     gateway.process.signal(Signal::HUP);
@@ -134,9 +135,7 @@ fn it_signs_with_a_key_in_the_agent_while_the_agent_has_it() {
 fn the_document_is_complete_and_each_of_its_ledger_routes_needs_a_token() {
     let network = Network::created(1);
     let gateway = Gateway::start(network.dir(), &network.path("gateway"), &[]);
-    let document = try_send(gateway.address, "GET", "/openapi.json", &[], b"")
-        .unwrap()
-        .expect(200);
+    let document = http::get(gateway.address, "/openapi.json").expect(200);
     for rest in document.to_string().split("\"$ref\":\"#").skip(1) {
         let pointer = rest.split('"').next().unwrap();
         assert!(document.pointer(pointer).is_some(), "{pointer}");
@@ -148,13 +147,8 @@ fn the_document_is_complete_and_each_of_its_ledger_routes_needs_a_token() {
     );
     for (path, item) in paths.iter().filter(|(path, _)| path.starts_with("/v1/")) {
         for (method, operation) in item.as_object().unwrap() {
-            let response = try_send(
-                gateway.address,
-                &method.to_uppercase(),
-                &path.replace(['{', '}'], ""),
-                &[],
-                b"",
-            );
+            let line = format!("{} {}", method.to_uppercase(), path.replace(['{', '}'], ""));
+            let response = http::request(gateway.address, &line, &[], b"");
             assert_eq!(response.unwrap().status, 401, "{method} {path}");
             assert!(operation["responses"]["401"]["content"]["application/problem+json"].is_object());
         }

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use quipu_testkit::http::Response;
 use serde_json::{Value, json};
 
-use super::{Gateway, Response};
+use super::Gateway;
 use crate::run::network::Network;
 use crate::run::text;
 

@@ -5,13 +5,12 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quipu_testkit::{Process, wait_for};
+use quipu_testkit::{Process, http, wait_for};
 use serde_json::Value;
 
 use crate::organisations::Network;
 use crate::run::daemon::{free_address, node_command};
 use crate::run::{CommandOutput, text, words};
-use crate::site::http_get;
 
 pub(super) const ROOMY: &str = "1GiB";
 
@@ -142,7 +141,7 @@ pub(super) fn column(rows: &Value, field: &str) -> BTreeSet<String> {
 }
 
 pub(super) fn metric(address: &str, name: &str) -> u64 {
-    let page = http_get(address, "/metrics");
+    let page = http::get(address, "/metrics").text();
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("no {name}: {page}")).parse().unwrap()
 }

@@ -4,8 +4,6 @@ pub(crate) mod link;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -146,19 +144,6 @@ impl Site {
     pub(crate) fn leader(&self) -> String {
         text(&wait_for_leader(|| self.status())["name"])
     }
-}
-
-/// The whole response to a GET request, with its status line.
-pub(crate) fn http_get(address: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
-    write!(
-        stream,
-        "GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n"
-    )
-    .unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
 }
 
 /// Compiles the C file `name` of this folder into a shared library in `dir`, and returns its path.

@@ -5,13 +5,13 @@ use quipu_client::rules::MAX_LOADED_BYTES;
 use quipu_crypto::id::Height;
 use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_LEGS, MAX_OPERATIONS, MAX_TRANSACTION_BYTES};
 use quipu_ledger::rule_list::RuleList;
+use quipu_testkit::http::{self, Connection};
 use serde_json::json;
 
 use super::{delete, key_of, put, rule, shipment, trial};
 use crate::governed::{WAIT, namespace};
 use crate::http::access::token;
 use crate::http::bank::{Bank, row, rows, text};
-use crate::http::web::{Line, ask};
 
 pub(super) async fn a_chain_at_level_0_has_no_rules(bank: &Bank) {
     assert_eq!(bank.read("/v1/rules/try")["rules"], json!([]));
@@ -96,9 +96,9 @@ pub(super) async fn a_refusal_keeps_the_message_of_its_block(bank: &Bank) {
     governor.set_rules("default", vec![rule("closed", "false")]).await;
 
     let height = status.version.height;
-    let mut events = Line::open(bank.served.address);
-    events.ask(&format!("GET /v1/events?from={height}&only=transactions"), &[], b"");
-    let mut events = std::iter::from_fn(|| events.event()).filter(|event| event.name == "transaction");
+    let path = format!("/v1/events?from={height}&only=transactions");
+    let mut events = Connection::open(bank.served.address).unwrap().subscribe(&path, &[]);
+    let mut events = events.events("transaction");
     for outcome in [
         submitted,
         bank.read(&format!("/v1/transactions/{}", status.id)),
@@ -144,12 +144,13 @@ fn a_trial_needs_the_token_and_the_origin_of_a_read() {
         ("Origin", "https://other.example"),
     ];
     let post = |count| {
-        ask(
+        http::request(
             bank.served.address,
             "POST /v1/rules/try",
             &headers[..count],
             request.to_string().as_bytes(),
         )
+        .unwrap()
     };
     post(1).refused(401, "unauthorized");
     assert_eq!(post(2).expect(200)["verdict"], "pass");

@@ -14,10 +14,10 @@ use quipu_ledger::membership::{Grant, Member, NamespaceRights};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::rule_list::{NamedRule, RuleList, WriteKind};
 use quipu_node::api::http::operations_json;
+use quipu_testkit::http::{self, Response};
 use serde_json::{Value, json};
 
 use super::bank::Bank;
-use super::web::{Said, ask};
 use crate::governed::{Governor, WAIT, namespace};
 
 const MEMBERS: [(&str, &str); 4] = [
@@ -128,14 +128,15 @@ fn trial(operations: &[Operation]) -> Value {
 }
 
 impl Bank {
-    fn try_rules(&self, request: impl std::fmt::Display) -> Said {
+    fn try_rules(&self, request: impl std::fmt::Display) -> Response {
         let json = [("Content-Type", "application/json")];
-        ask(
+        http::request(
             self.served.address,
             "POST /v1/rules/try",
             &json,
             request.to_string().as_bytes(),
         )
+        .unwrap()
     }
 }
 
