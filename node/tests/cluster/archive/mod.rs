@@ -1,11 +1,11 @@
 //! Nodes with an archive: they prune only what it has, serve old reads from it, and keep committing when it fails.
 
 mod network;
-mod slow_link;
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use quipu_archive::{Archive, ArchiveReader, ArchiveWriter, Location};
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
@@ -16,7 +16,7 @@ use quipu_ledger::proof::StateProof;
 use quipu_ledger::receipt::{Receipt, VerifyPolicy};
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_testkit::http::{self, Connection};
-use quipu_testkit::{S3Server, reserve_address, wait_until};
+use quipu_testkit::{Relay, S3Server, reserve_address, wait_until};
 
 use self::network::Network;
 use crate::processes::{self, Processes};
@@ -315,7 +315,8 @@ fn a_frozen_s3_server_delays_only_archiving_and_old_reads() {
     network.write_and_wait("many versions are pruned", || {
         network.processes.deleted_below(0) > Height(40)
     });
-    let slow = sections.replace(&server.endpoint(), &slow_link::start(server.port()));
+    let relay = Relay::delayed(server.port(), Duration::from_millis(150)).unwrap();
+    let slow = sections.replace(&server.endpoint(), &relay.endpoint());
     network.restart(0, &slow.replace(PRUNING, "read_timeout_ms = 60000"));
     for (path, list) in [
         ("blocks?before=40", "blocks"),
