@@ -12,8 +12,8 @@ use crate::backoff::Backoff;
 use crate::protocol::Unavailable;
 use crate::{ClientError, ReadError};
 
-/// The number of blocks that are requested ahead. Each has at most 1 MiB.
-const PIPELINE_BLOCKS: usize = 32;
+/// The default number of requests in flight. A block has at most 1 MiB.
+const DEFAULT_WINDOW: usize = 32;
 
 /// A pipelined stream of blocks, from [`Reader::blocks`] or [`Reader::encoded_blocks`].
 ///
@@ -27,6 +27,7 @@ pub struct BlockReader<T = RecordedBlock> {
     heights: RangeInclusive<u64>,
     /// The requests in flight, lowest height first.
     pending: VecDeque<JoinHandle<Result<T, ReadError>>>,
+    window: usize,
     decode: fn(BlockResponse) -> Result<T, ReadError>,
 }
 
@@ -55,14 +56,23 @@ impl<T: Send + 'static> BlockReader<T> {
             reader: reader.clone(),
             heights: heights.start().get()..=heights.end().get(),
             pending: VecDeque::new(),
+            window: DEFAULT_WINDOW,
             decode,
         }
+    }
+
+    /// Limits the requests in flight; the default is 32, and zero is treated as one. They share one connection, so on
+    /// a slow link the reader's timeout must suffice for that many blocks.
+    #[must_use]
+    pub fn with_window(mut self, requests: usize) -> Self {
+        self.window = requests.max(1);
+        self
     }
 
     /// Returns the result for the next height, or `None` after the last one. An error concerns only that height, so a
     /// caller that needs every block must stop at it. The method is cancel safe.
     pub async fn next(&mut self) -> Option<Result<T, ReadError>> {
-        let room = PIPELINE_BLOCKS.saturating_sub(self.pending.len());
+        let room = self.window.saturating_sub(self.pending.len());
         for height in self.heights.by_ref().take(room) {
             let (reader, decode) = (self.reader.clone(), self.decode);
             let request = async move { decode(fetch(&reader, Height(height)).await?) };

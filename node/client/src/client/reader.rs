@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_ledger::block::Block;
+use quipu_ledger::governance::system_namespace;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::result::Outcome;
@@ -163,8 +164,7 @@ impl Reader {
     /// acknowledged write.
     pub async fn height(&self, consistency: Consistency) -> Result<Height, ReadError> {
         // Any key will do. This namespace is never sharded, so no node refuses the read.
-        let namespace = quipu_ledger::governance::system_namespace();
-        Ok(self.get_at(&namespace, b"-", None, consistency).await?.1)
+        Ok(self.get_at(&system_namespace(), b"-", None, consistency).await?.1)
     }
 
     /// Looks up a transaction. The result can be [`Lookup::Never`] only if its expiry is given.
@@ -205,10 +205,13 @@ impl Reader {
         self.block_response(None).await?.decode()
     }
 
-    /// Waits until the node has executed a block above `after`, and returns its last block. The node responds after
-    /// five seconds regardless, so check the block's height.
-    pub async fn await_block(&self, after: Height) -> Result<RecordedBlock, ReadError> {
-        BlockResponse::new(self.call(RequestBody::Await { after }).await?, None)?.decode()
+    /// Waits until the node has executed a block above `after`, and returns the height of its last block. The node
+    /// responds after five seconds regardless, so compare that height with `after`, and use a longer timeout.
+    pub async fn await_block(&self, after: Height) -> Result<Height, ReadError> {
+        match self.call(RequestBody::Await { after }).await? {
+            ResponseBody::Block { height, .. } => Ok(height),
+            _ => Err(ReadError::Mismatch),
+        }
     }
 
     /// Reads the block that holds the current membership. The read is linearizable.
