@@ -1,7 +1,7 @@
 //! Asynchronous client for a Quipu network.
 //!
 //! A [`Client`] holds at most one QUIC connection to each node and multiplexes any number of requests on it. It runs on
-//! Tokio. The caller passes it a [`SignedTransaction`], or lets a [`Writer`] sign.
+//! Tokio. The caller passes it a [`SignedTransaction`], or lets a [`Writer`] sign, and reads through a [`Reader`].
 //!
 //! # Retries and timeouts
 //!
@@ -58,7 +58,6 @@ use parking_lot::{Mutex, RwLock};
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::signer::{KeySigner, SignerError};
-use quipu_ledger::block::Block;
 use quipu_ledger::membership;
 use quipu_ledger::transaction::SignedTransaction;
 use tokio::time::{Instant, timeout_at};
@@ -426,10 +425,7 @@ impl Client {
                 (Err(_), _) => None,
             };
         }
-        match self.call(RequestBody::Block { height: None }, timeout).await.ok()? {
-            ResponseBody::Block { block, .. } => Some(Block::decode(&block?).ok()?.header().time),
-            _ => None,
-        }
+        Some(self.reader(timeout).last_block().await.ok()?.block().header().time)
     }
 
     /// Waits until the DNS lookup of every node's name has finished, and returns the errors.

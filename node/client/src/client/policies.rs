@@ -14,7 +14,7 @@ use quipu_ledger::rule_list::DetailText;
 use super::RoutedRequest;
 use crate::protocol::{
     AnyRequestBody, ChainGovernance, Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, NodeLevels,
-    RequestBody, ResponseBody, TransactionStatus,
+    ResponseBody, TransactionStatus,
 };
 use crate::{Client, ClientError, ReadError};
 
@@ -64,7 +64,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Option<(Policy, Height)>, ReadError> {
         let key = policy_key(namespace);
-        let (Some(record), _) = self.read_entry(&system_namespace(), key.key(), None, timeout).await? else {
+        let Some(record) = self.reader(timeout).get(&system_namespace(), key.key()).await? else {
             return Ok(None);
         };
         // At level 0 the record can be ordinary data, if the membership has listed the system namespace.
@@ -82,16 +82,12 @@ impl Client {
     /// # Errors
     /// [`ReadError`].
     pub async fn membership(&self, timeout: Duration) -> Result<Membership, ReadError> {
-        let block = self.membership_block(timeout).await?;
+        let block = self.reader(timeout).membership_block().await?;
         block.membership().cloned().ok_or(ReadError::Mismatch)
     }
 
     pub(crate) async fn membership_block(&self, timeout: Duration) -> Result<Block, ReadError> {
-        match self.call(RequestBody::Membership, timeout).await? {
-            ResponseBody::Block { block: Some(bytes), .. } => Block::decode(&bytes).map_err(|_| ReadError::Mismatch),
-            ResponseBody::Unavailable(cause) => Err(cause.into()),
-            _ => Err(ReadError::Mismatch),
-        }
+        self.reader(timeout).membership_block().await
     }
 
     /// Reads the owner of a key in a namespace with [`Policy::Owned`], now or after the block `at`.
@@ -185,12 +181,7 @@ impl Client {
 
     /// Reads an executed block.
     pub(crate) async fn read_block(&self, wanted: Height, timeout: Duration) -> Result<Block, ReadError> {
-        match self.call(RequestBody::Block { height: Some(wanted) }, timeout).await? {
-            ResponseBody::Block { block: Some(bytes), .. } => Block::decode(&bytes).map_err(|_| ReadError::Mismatch),
-            ResponseBody::Block { height: executed, .. } => Err(ReadError::NotExecuted { wanted, executed }),
-            ResponseBody::Unavailable(cause) => Err(cause.into()),
-            _ => Err(ReadError::Mismatch),
-        }
+        Ok(self.reader(timeout).block(wanted).await?.block().clone())
     }
 
     /// A linearizable read of one key. Also returns the height of the state that was read.
@@ -201,16 +192,7 @@ impl Client {
         at: Option<Height>,
         timeout: Duration,
     ) -> Result<(Option<Entry>, Height), ReadError> {
-        let request = RequestBody::Get {
-            namespace: namespace.clone(),
-            key: key.to_vec(),
-            at,
-            consistency: Consistency::Linearizable,
-        };
-        match self.call(request, timeout).await? {
-            ResponseBody::Value { entry, height } => Ok((entry, height)),
-            ResponseBody::Unavailable(cause) => Err(cause.into()),
-            _ => Err(ReadError::Mismatch),
-        }
+        let reader = self.reader(timeout);
+        reader.get_at(namespace, key, at, Consistency::Linearizable).await
     }
 }

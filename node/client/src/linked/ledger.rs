@@ -19,8 +19,8 @@ use quipu_ledger::state::StateKey;
 use quipu_ledger::system::{system_key, system_namespace};
 
 use super::LinkedError;
-use crate::protocol::{ChainGovernance, Entry};
-use crate::{Applied, Client, ProofError, ReadError, ReadOptions, Writer};
+use crate::protocol::{ChainGovernance, Entry, RequestBody, ResponseBody};
+use crate::{Applied, Client, ProofError, ReadError, ReadOptions, Reader, Writer};
 
 /// A connection to one ledger, with the member's key that signs for it. It is cheap to clone.
 #[derive(Clone, Debug)]
@@ -94,6 +94,12 @@ impl Ledger {
     #[must_use]
     pub fn writer(&self) -> Writer {
         self.client.writer_with(self.signer(), self.network, self.timeout)
+    }
+
+    /// A reader for the ledger.
+    #[must_use]
+    pub fn reader(&self) -> Reader {
+        self.client.reader(self.timeout)
     }
 
     /// The ledger's link to `network`.
@@ -228,13 +234,15 @@ impl Ledger {
         key: &[u8],
         decode: fn(&[u8]) -> Result<T, DecodeError>,
     ) -> Result<Option<Dated<T>>, LinkedError> {
-        let read = self
-            .client
-            .read_entry(&system_namespace(), key, None, self.timeout)
-            .await;
-        let (entry, _) = read.map_err(|error| self.error(error))?;
+        let read = self.reader().get(&system_namespace(), key).await;
+        let entry = read.map_err(|error| self.error(error))?;
         let record = entry.map(|entry| decode(&entry.value).map(|value| (value, entry.version.height)));
         record.transpose().map_err(|_| self.error(ReadError::Mismatch))
+    }
+
+    /// Sends a request that has no typed read.
+    pub(super) async fn call(&self, request: RequestBody) -> Result<ResponseBody, LinkedError> {
+        self.reader().call(request).await.map_err(|error| self.error(error))
     }
 
     /// All records of the system namespace that have this prefix.

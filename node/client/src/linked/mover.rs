@@ -297,14 +297,8 @@ impl Shards {
             limit: READ_AT_ONCE.1,
             consistency: Consistency::Linearizable,
         };
-        match source
-            .client
-            .call(request, source.timeout)
-            .await
-            .map_err(|error| source.error(error))?
-        {
+        match source.call(request).await? {
             ResponseBody::Entries { entries, .. } => Ok(entries),
-            ResponseBody::Unavailable(cause) => Err(source.error(cause)),
             _ => Err(source.error(ReadError::Mismatch)),
         }
     }

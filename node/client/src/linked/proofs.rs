@@ -7,7 +7,7 @@ use quipu_ledger::link::Link;
 use quipu_ledger::proof::{StateProof, StateQuery};
 use quipu_ledger::receipt::{Certification, VoterSetTransition};
 use quipu_ledger::step::Step;
-use quipu_ledger::system::{system_key, system_namespace};
+use quipu_ledger::system::system_key;
 use serde_bytes::ByteBuf;
 
 use super::{Backoff, Ledger, LinkedError};
@@ -37,19 +37,12 @@ impl Ledger {
                 limit,
                 consistency: Consistency::Linearizable,
             };
-            match self
-                .client
-                .call(request, self.timeout)
-                .await
-                .map_err(|error| self.error(error))?
-            {
+            match self.call(request).await? {
                 ResponseBody::StateProof { proof } => {
                     return StateProof::decode(&proof).map_err(|_| self.error(ReadError::Mismatch));
                 }
                 ResponseBody::NotCertified | ResponseBody::NotFound { .. } if !backoff.remaining().is_zero() => {
-                    let certified = self
-                        .client
-                        .call(RequestBody::AwaitCertified { height: awaited }, self.timeout);
+                    let certified = self.call(RequestBody::AwaitCertified { height: awaited });
                     tokio::select! {
                         Ok(ResponseBody::Certified { height }) = certified => awaited = awaited.max(height.next()),
                         _ = backoff.wait() => {}
@@ -58,7 +51,6 @@ impl Ledger {
                 ResponseBody::NotCertified | ResponseBody::NotFound { .. } => {
                     return Err(LinkedError::NotCertified(self.name.clone()));
                 }
-                ResponseBody::Unavailable(cause) => return Err(self.error(cause)),
                 _ => return Err(self.error(ReadError::Mismatch)),
             }
         }
@@ -78,11 +70,8 @@ impl Ledger {
         let mut proof = match source.prove(&query, (height, since), 1).await {
             // The nodes have joined from a later snapshot.
             Err(LinkedError::Read(_, ReadError::Unavailable(Unavailable::NotKnownHere { .. }))) => {
-                let read = source
-                    .client
-                    .read_entry(&system_namespace(), key, None, source.timeout)
-                    .await;
-                let (_, latest) = read.map_err(|error| source.error(error))?;
+                let latest = source.reader().height(Consistency::Linearizable).await;
+                let latest = latest.map_err(|error| source.error(error))?;
                 source.prove(&query, (latest, since), 1).await?
             }
             proof => proof?,
@@ -107,11 +96,9 @@ impl Ledger {
             newest: true,
             since: trusted_height(&link),
         };
-        let response = source.client.call(request, source.timeout).await;
-        let certification = match response.map_err(|error| source.error(error))? {
+        let certification = match source.call(request).await? {
             ResponseBody::Proof { receipt } => codec::decode(&receipt, MAX_RECEIPT_BYTES).ok(),
             ResponseBody::NotCertified => return Ok(false),
-            ResponseBody::Unavailable(cause) => return Err(source.error(cause)),
             _ => None,
         };
         let certification = certification.ok_or_else(|| source.error(ReadError::Mismatch))?;

@@ -13,8 +13,7 @@ use quipu_ledger::system::{system_key, system_namespace};
 
 use super::{Ledger, LinkedError, Shards};
 use crate::protocol::{
-    Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, MAX_PAGE_ENTRIES, RequestBody, ResponseBody,
-    ShardPage, VersionEntry,
+    Consistency, Entry, ExtendedRequestBody, ExtendedResponseBody, MAX_PAGE_ENTRIES, ShardPage, VersionEntry,
 };
 use crate::{ReadError, ReadOptions};
 
@@ -43,30 +42,19 @@ impl Shards {
         consistency: Consistency,
     ) -> Result<(Option<Entry>, Ledger, Height), LinkedError> {
         let read = |ledger: Ledger| async move {
-            let request = RequestBody::Get {
-                namespace: self.namespace.clone(),
-                key: stored_key(key),
-                at,
-                consistency,
-            };
-            match ledger
-                .client
-                .call(request, ledger.timeout)
-                .await
-                .map_err(|error| ledger.error(error))?
-            {
-                ResponseBody::Value { entry, height } => {
+            let (reader, stored) = (ledger.reader(), stored_key(key));
+            match reader.get_at(&self.namespace, &stored, at, consistency).await {
+                Ok((entry, height)) => {
                     let entry = entry.map(|entry| Entry {
                         key: key.to_vec(),
                         ..entry
                     });
                     Ok(Some((entry, ledger, height)))
                 }
-                ResponseBody::Unavailable(cause) if cause.is_wrong_shard() && at.is_none() => {
+                Err(ReadError::Unavailable(cause)) if cause.is_wrong_shard() && at.is_none() => {
                     self.read_stranded(ledger, key, consistency).await
                 }
-                ResponseBody::Unavailable(cause) => Err(ledger.error(cause)),
-                _ => Err(ledger.error(ReadError::Mismatch)),
+                Err(error) => Err(ledger.error(error)),
             }
         };
         self.on_shard(Bucket::of(key), read).await
@@ -212,10 +200,8 @@ impl Shards {
         };
         let (key, stored) = (&ShardRecord::key(&self.namespace), &stored);
         let prove = |ledger: Ledger| async move {
-            let read = ledger
-                .client
-                .read_entry(&system_namespace(), key, at, ledger.timeout)
-                .await;
+            let (reader, system) = (ledger.reader(), system_namespace());
+            let read = reader.get_at(&system, key, at, Consistency::Linearizable).await;
             let (record, height) = read.map_err(|error| ledger.error(error))?;
             let record = record.and_then(|entry| ShardRecord::decode(&entry.value).ok());
             if !record.is_some_and(|record| record.serving.contains(bucket)) {

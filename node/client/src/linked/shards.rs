@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use super::routes::{Routes, held_buckets};
 use super::{Backoff, Ledger, Ledgers, LinkedError};
-use crate::protocol::{Consistency, RequestBody, ResponseBody};
+use crate::protocol::Consistency;
 use crate::{Journal, ReadError};
 
 /// The age from which a ring is compared with that of the first ledger before a request, and the timeout for that.
@@ -271,20 +271,10 @@ impl Shards {
         consistency: Consistency,
     ) -> Result<ShardState, LinkedError> {
         let ledger = self.ledgers.get(network).await?;
-        let read = async |key| {
-            let (namespace, at) = (system_namespace(), None);
-            let request = RequestBody::Get {
-                namespace,
-                key,
-                at,
-                consistency,
-            };
-            match ledger.client.call(request, ledger.timeout).await {
-                Ok(ResponseBody::Value { entry, .. }) => Ok(entry),
-                Ok(ResponseBody::Unavailable(cause)) => Err(ledger.error(cause)),
-                Ok(_) => Err(ledger.error(ReadError::Mismatch)),
-                Err(error) => Err(ledger.error(error)),
-            }
+        let (reader, system) = (ledger.reader(), system_namespace());
+        let read = async |key: Vec<u8>| match reader.get_at(&system, &key, None, consistency).await {
+            Ok((entry, _)) => Ok(entry),
+            Err(error) => Err(ledger.error(error)),
         };
         let (ring, record) = tokio::try_join!(
             read(Ring::key(&self.namespace)),

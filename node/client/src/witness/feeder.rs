@@ -15,14 +15,13 @@ use quipu_ledger::limits::MAX_HEADER_BYTES;
 use quipu_ledger::sync::HeaderBatch;
 
 use super::{CosignOutcome, WitnessCallError, WitnessConnection, WitnessHead};
-use crate::Client;
-use crate::protocol::{NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse};
+use crate::backoff::Backoff;
+use crate::protocol::NodeStatus;
+use crate::{Client, Reader};
 
 /// How many batches of one round may fail to raise the witness to a new height. That happens if another feeder is
 /// faster. The limit keeps a lying witness from loading the node.
 const MAX_FUTILE_BATCHES: u8 = 4;
-/// The interval between status requests while the node executes a batch's last block.
-const EXECUTION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why a round has not brought the witness up to date. A later round may succeed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -160,12 +159,11 @@ impl Feeder {
     }
 
     async fn wait_until_executed(&self, height: Height, hash: Hash) -> Result<(), FeedError> {
-        let started = tokio::time::Instant::now();
+        let mut backoff = Backoff::new(self.timeout);
         while self.status().await?.executed.height < height {
-            if started.elapsed() > self.timeout {
+            if !backoff.wait().await {
                 return Err(node_error(format!("it has not executed block {height}")));
             }
-            tokio::time::sleep(EXECUTION_POLL_INTERVAL).await;
         }
         if first_hash(&self.headers(height).await?)? == hash {
             return Ok(());
@@ -174,25 +172,19 @@ impl Feeder {
     }
 
     async fn headers(&self, first: Height) -> Result<HeaderBatch, FeedError> {
-        match self.call(RequestBody::Supply(SyncRequest::Headers { first })).await? {
-            ResponseBody::Supply(SyncResponse::Headers(Some(batch))) => Ok(*batch),
-            _ => Err(node_error(format!("it has no certified headers from block {first}"))),
+        let batch = self.reader().headers(first).await.map_err(node_error)?;
+        batch.ok_or_else(|| node_error(format!("it has no certified headers from block {first}")))
+    }
+
+    async fn status(&self) -> Result<NodeStatus, FeedError> {
+        match self.reader().status().await.map_err(node_error)? {
+            status if status.role == "joining" => Err(node_error("it is still in state sync")),
+            status => Ok(status),
         }
     }
 
-    async fn status(&self) -> Result<Box<NodeStatus>, FeedError> {
-        match self.call(RequestBody::Status).await? {
-            ResponseBody::Status(status) if status.role == "joining" => Err(node_error("it is still in state sync")),
-            ResponseBody::Status(status) => Ok(status),
-            _ => Err(node_error("it has not sent its status")),
-        }
-    }
-
-    async fn call(&self, request: RequestBody) -> Result<ResponseBody, FeedError> {
-        match self.client.call_node(self.node, request, self.timeout).await {
-            Ok(ResponseBody::Unavailable(unavailable)) => Err(node_error(unavailable)),
-            response => response.map_err(node_error),
-        }
+    fn reader(&self) -> Reader {
+        self.client.reader(self.timeout).node(self.node)
     }
 }
 
