@@ -1,14 +1,12 @@
 //! What peers and their clients need to know about the chain, and a source of it that asks the ledger's nodes.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quipu_client::protocol::{RequestBody, ResponseBody, SyncRequest, SyncResponse};
-use quipu_client::{Client, ClientError, ClientSettings, KnownNetwork};
+use quipu_client::{Client, ClientError, ClientSettings, KnownNetwork, ReadError, Reader};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::key::SecretKey;
@@ -87,8 +85,13 @@ impl RemoteLedger {
     /// If no node reports one, or the nodes refuse the key.
     pub fn refresh(&self) -> Result<Option<Block>, ClientError> {
         self.state.lock().failure = None;
-        let missing = || unreachable("the node has no membership");
-        let block = self.block(RequestBody::Membership)?.ok_or_else(missing)?;
+        let block = self.read(Reader::membership_block).map_err(|error| match error {
+            ReadError::Client(error) => error,
+            other => {
+                let tried = vec![other.to_string()];
+                ClientError::Unreachable { tried }
+            }
+        })?;
         let mut state = self.state.lock();
         let changed = (block.id() != state.membership_block.id()).then_some(block);
         if let Some(block) = &changed {
@@ -107,36 +110,20 @@ impl RemoteLedger {
         self.state.lock().is_outdated = true;
     }
 
-    fn call(&self, request: RequestBody) -> Result<ResponseBody, ClientError> {
-        let client = {
+    fn read<T>(&self, read: impl AsyncFnOnce(&Reader) -> Result<T, ReadError>) -> Result<T, ReadError> {
+        let reader = {
             let state = self.state.lock();
             if let Some((_, error)) = state.failure.as_ref().filter(|(at, _)| at.elapsed() < FAILURE_MEMORY) {
-                return Err(error.clone());
+                return Err(error.clone().into());
             }
-            state.client.clone()
+            state.client.reader(TIMEOUT)
         };
-        let response = self.runtime.block_on(client.call(request, TIMEOUT));
-        if let Err(error @ ClientError::Unreachable { .. }) = &response {
+        let result = self.runtime.block_on(read(&reader));
+        if let Err(ReadError::Client(error @ ClientError::Unreachable { .. })) = &result {
             self.state.lock().failure = Some((Instant::now(), error.clone()));
         }
-        response
+        result
     }
-
-    fn block(&self, request: RequestBody) -> Result<Option<Block>, ClientError> {
-        match self.call(request)? {
-            ResponseBody::Block { block, .. } => block
-                .map(|block| Block::decode(&block))
-                .transpose()
-                .map_err(unreachable),
-            ResponseBody::Unavailable(unavailable) => Err(unreachable(unavailable)),
-            _ => Err(unreachable("the node sent an unexpected response")),
-        }
-    }
-}
-
-fn unreachable(reason: impl Display) -> ClientError {
-    let tried = vec![reason.to_string()];
-    ClientError::Unreachable { tried }
 }
 
 impl Drop for RemoteLedger {
@@ -172,10 +159,7 @@ impl Ledger for RemoteLedger {
     }
 
     fn height(&self) -> Option<Height> {
-        match self.call(RequestBody::Status) {
-            Ok(ResponseBody::Status(status)) => Some(status.commit),
-            _ => None,
-        }
+        Some(self.read(Reader::status).ok()?.commit)
     }
 
     fn block_hash(&self, height: Height) -> Result<Option<Hash>, String> {
@@ -183,13 +167,15 @@ impl Ledger for RemoteLedger {
             return Ok(Some(*hash));
         }
         // Nodes never prune headers. They send them only up to a certificate, which some networks do not make.
-        let response = self.call(RequestBody::Supply(SyncRequest::Headers { first: height }));
-        let ResponseBody::Supply(SyncResponse::Headers(Some(batch))) = response.map_err(|error| error.to_string())?
-        else {
-            let block = self.block(RequestBody::Block { height: Some(height) });
-            return block
-                .map(|block| Some(block?.hash()))
-                .map_err(|error| error.to_string());
+        let batch = match self.read(async |reader| reader.headers(height).await) {
+            Ok(Some(batch)) => batch,
+            Err(ReadError::Client(error)) => return Err(error.to_string()),
+            _ => {
+                return match self.read(async |reader| reader.block(height).await) {
+                    Err(ReadError::NotExecuted { .. }) => Ok(None),
+                    block => Ok(Some(block.map_err(|error| error.to_string())?.block().hash())),
+                };
+            }
         };
         let mut state = self.state.lock();
         if state.hashes.len() >= MAX_CACHED_HASHES {

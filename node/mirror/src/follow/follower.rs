@@ -6,7 +6,6 @@
 
 use std::time::{Duration, Instant};
 
-use futures_util::{StreamExt as _, stream};
 use quipu_archive::{Archive, ArchiveError, ArchiveReader, SegmentReader};
 use quipu_client::linked::Ledgers;
 use quipu_client::protocol::{Consistency, Unavailable};
@@ -20,7 +19,7 @@ use super::{FollowError, Mirror};
 use crate::verifier::has_certificates;
 use crate::{MirrorError, VerifyError};
 
-/// The number of blocks that are read ahead. Each has at most 1 MiB.
+/// The number of blocks that are read ahead from an archive. Each has at most 1 MiB.
 const PIPELINE_BLOCKS: usize = 32;
 /// How long the mirror takes new blocks from one node before it surveys all nodes again.
 const ROUND_TIME: Duration = Duration::from_secs(1);
@@ -213,7 +212,8 @@ impl<'m> Follower<'m> {
         self.writer.set_source(node.name());
         // If there is a further block, its link shows whether the chains are the same.
         if head.height == verified.height
-            && node.unless_stalled(node.block(head.height)).await??.block().id() != verified
+            && let Some(last) = node.next_block(&mut node.blocks(head.height..=head.height)).await?
+            && last.block().id() != verified
         {
             return Err(self.other_chain(node));
         }
@@ -247,15 +247,14 @@ impl<'m> Follower<'m> {
     async fn fetch(&mut self, node: &Node, last: Height) -> Result<Turn, FollowError> {
         let mut waited = Duration::ZERO;
         while self.writer.next() <= last {
-            let heights = stream::iter(self.writer.next().get()..=last.get()).map(Height);
-            let requests = heights.map(|height| async move { (height, node.block(height).await) });
-            let mut blocks = requests.buffered(PIPELINE_BLOCKS);
+            let mut expected = self.writer.next();
+            let mut blocks = node.blocks(expected..=last);
             while let asked_at = Instant::now()
-                && let Some((height, recorded)) = node.unless_stalled(blocks.next()).await?
-                && height == self.writer.next()
+                && expected == self.writer.next()
+                && let Some(recorded) = node.next_block(&mut blocks).await?
             {
-                waited = waited.saturating_add(asked_at.elapsed());
-                self.writer.push(recorded?).await?;
+                (expected, waited) = (expected.next(), waited.saturating_add(asked_at.elapsed()));
+                self.writer.push(recorded).await?;
                 if waited >= TURN_TIME {
                     node.avoid();
                     return Ok(Turn::Expired);

@@ -3,6 +3,7 @@
 //! Each node has its own client, because a client's failover would hide which node has pruned a block, is behind, or
 //! has sent false data.
 
+use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -11,15 +12,13 @@ use futures_util::future::{join_all, select_ok};
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quipu_client::linked::Ledger;
-use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, SyncRequest, SyncResponse};
-use quipu_client::{Client, ClientError, ClientSettings, Endpoint, ReadError, SeedNode};
+use quipu_client::protocol::Consistency;
+use quipu_client::{BlockReader, Client, ClientError, ClientSettings, Endpoint, ReadError, Reader, SeedNode};
 use quipu_crypto::id::Height;
-use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::limits::MAX_NODES;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::recorded::RecordedBlock;
-use quipu_ledger::system::system_namespace;
 use tokio::time::timeout;
 
 use super::FollowError;
@@ -84,25 +83,11 @@ impl Nodes {
     /// Asks for the current membership. The ledger's own client also knows seed nodes, and follows key rotations.
     pub(super) async fn discover(&mut self, ledger: &Ledger) {
         let ask = async |client: &Client| {
-            let ResponseBody::Block { block, .. } = client.call(RequestBody::Membership, REQUEST_TIMEOUT).await.ok()?
-            else {
-                return None;
-            };
-            let block = Block::decode(&block?).ok()?;
-            Some(
-                block
-                    .membership()?
-                    .nodes
-                    .iter()
-                    .take(MAX_NODES)
-                    .map(Endpoint::from)
-                    .collect(),
-            )
+            let membership = client.membership(REQUEST_TIMEOUT).await?;
+            Ok::<_, ReadError>(membership.nodes.iter().take(MAX_NODES).map(Endpoint::from).collect())
         };
         let clients = self.nodes.iter().map(|node| &node.client).chain([&ledger.client]);
-        if let Ok((reported, _)) =
-            select_ok(clients.map(|client| Box::pin(async { ask(client).await.ok_or(()) }))).await
-        {
+        if let Ok((reported, _)) = select_ok(clients.map(|client| Box::pin(ask(client)))).await {
             self.reported = reported;
         }
     }
@@ -228,79 +213,44 @@ impl Node {
 
     /// The height of the last executed block.
     pub(super) async fn height(&self, consistency: Consistency) -> Result<Height, ReadError> {
-        // Any key will do. This namespace is never sharded.
-        let (namespace, key, at) = (system_namespace(), b"-".to_vec(), None);
-        let read = RequestBody::Get {
-            namespace,
-            key,
-            at,
-            consistency,
-        };
-        match self.client.call(read, REQUEST_TIMEOUT).await? {
-            ResponseBody::Value { height, .. } => Ok(height),
-            other => Err(unexpected(other)),
-        }
+        self.client.reader(REQUEST_TIMEOUT).height(consistency).await
     }
 
     /// Waits until the node has executed a block above `after`, for at most `limit`. Returns whether it answered.
     pub(super) async fn await_block(&self, after: Height, limit: Duration) -> bool {
-        self.call(RequestBody::Await { after }, limit).await.is_ok()
+        !matches!(self.reader(limit).await_block(after).await, Err(ReadError::Client(_)))
     }
 
-    /// Fetches a block that the node has reported. Await it with [`Self::unless_stalled`].
-    pub(super) async fn block(&self, height: Height) -> Result<RecordedBlock, FollowError> {
-        let wrong = |reason: String| FollowError::Verify(self.name().to_owned(), invalid(height, reason));
-        match self
-            .call(RequestBody::Block { height: Some(height) }, Duration::MAX)
-            .await?
-        {
-            ResponseBody::Block {
-                block,
-                outcomes,
-                height: executed,
-            } => {
-                let bytes = block.ok_or(ReadError::NotExecuted {
-                    wanted: height,
-                    executed,
-                })?;
-                let block = Block::decode(&bytes).map_err(|error| wrong(error.to_string()))?;
-                RecordedBlock::new(block, outcomes).map_err(|error| wrong(error.to_string()))
-            }
-            other => Err(unexpected(other).into()),
-        }
+    /// Starts to fetch blocks that the node has reported. Read them with [`Self::next_block`].
+    pub(super) fn blocks(&self, heights: RangeInclusive<Height>) -> BlockReader {
+        self.reader(Duration::MAX).blocks(heights)
     }
 
-    /// Limits the wait for the next block. Pipelined requests have no limit, because they also wait for the database.
-    pub(super) async fn unless_stalled<T>(&self, next: impl Future<Output = T>) -> Result<T, ReadError> {
+    /// Waits a limited time for the next block. The requests have no limit, because they also wait for the database.
+    pub(super) async fn next_block(&self, blocks: &mut BlockReader) -> Result<Option<RecordedBlock>, FollowError> {
         let (limit, started) = (*self.block_timeout.lock(), Instant::now());
-        let result = timeout(limit, next).await;
+        let result = timeout(limit, blocks.next()).await;
         *self.block_timeout.lock() = started
             .elapsed()
             .saturating_mul(2)
             .clamp(REQUEST_TIMEOUT, MAX_BLOCK_TIMEOUT);
         let tried = || vec![format!("{}: no block within {limit:.0?}", self.name())];
-        result.map_err(|_| ClientError::Unreachable { tried: tried() }.into())
+        let result = result.map_err(|_| ReadError::from(ClientError::Unreachable { tried: tried() }))?;
+        result.transpose().map_err(|error| match error {
+            ReadError::InvalidBlock { height, reason } => {
+                FollowError::Verify(self.name().to_owned(), invalid(height, reason))
+            }
+            error => error.into(),
+        })
     }
 
     /// The certificate of the block `first` or of a later one, if the node has one.
     pub(super) async fn certificate(&self, first: Height) -> Result<Option<Certificate>, ReadError> {
-        match self
-            .call(RequestBody::Supply(SyncRequest::Headers { first }), REQUEST_TIMEOUT)
-            .await?
-        {
-            ResponseBody::Supply(SyncResponse::Headers(batch)) => Ok(batch.map(|batch| batch.certificate)),
-            other => Err(unexpected(other)),
-        }
+        let batch = self.reader(REQUEST_TIMEOUT).headers(first).await?;
+        Ok(batch.map(|batch| batch.certificate))
     }
 
-    async fn call(&self, request: RequestBody, limit: Duration) -> Result<ResponseBody, ReadError> {
-        Ok(self.client.call_node(self.endpoint.slot, request, limit).await?)
-    }
-}
-
-fn unexpected(response: ResponseBody) -> ReadError {
-    match response {
-        ResponseBody::Unavailable(cause) => cause.into(),
-        _ => ReadError::Mismatch,
+    fn reader(&self, limit: Duration) -> Reader {
+        self.client.reader(limit).node(self.endpoint.slot)
     }
 }
