@@ -11,15 +11,12 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use quipu_client::crypto::id::TransactionId;
 use quipu_client::crypto::key_file;
 use quipu_client::genesis::ceremony;
 use quipu_client::ledger::asset::{Account, AssetAction, AssetDefinition, Payment, instructions_in};
 use quipu_client::ledger::operation::Namespace;
 use quipu_client::ledger::policy::Name;
-use quipu_client::ledger::receipt::{Receipt, VerifyPolicy};
 use quipu_client::ledger::result::Outcome;
-use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_client::{Asset, Client, ClientSettings, KnownNetwork, WriteError};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -87,9 +84,9 @@ pub(crate) async fn run(dir: &Path, name: &str, out: &mut impl Write) -> Result<
         writeln!(out, "{text} has {} {name}", decimals.format(available))?;
     }
 
-    // Anyone who has the genesis file can verify the receipt. Only an applied instruction with its guards has paid.
-    let receipt = fetch_receipt(&client, paid.id.ok_or("the block has been pruned")?).await?;
-    let proven = receipt.verify(&genesis.block(), &VerifyPolicy::default())?;
+    // The client verifies the receipt from the genesis. Only an applied instruction with its guards has paid.
+    let transaction = paid.id.ok_or("the block has been pruned")?;
+    let proven = client.receipt(transaction, TIMEOUT).await?;
     for found in instructions_in(&proven.transaction.transaction().body().operations) {
         if proven.outcome == Outcome::Applied && found.definition.is_some() {
             writeln!(out, "proven: {found}")?;
@@ -97,17 +94,4 @@ pub(crate) async fn run(dir: &Path, name: &str, out: &mut impl Write) -> Result<
     }
     client.close().await;
     Ok(())
-}
-
-/// Fetches a receipt, which exists once a majority has signed the transaction's outcome.
-async fn fetch_receipt(client: &Client, id: TransactionId) -> Result<Receipt> {
-    let (newest, since) = (false, None);
-    for _ in 0..300 {
-        match client.call(RequestBody::Prove { id, newest, since }, TIMEOUT).await? {
-            ResponseBody::Proof { receipt } => return Ok(Receipt::decode(&receipt)?),
-            ResponseBody::NotCertified => tokio::time::sleep(Duration::from_millis(100)).await,
-            other => return Err(format!("no receipt: {other:?}").into()),
-        }
-    }
-    Err("the transaction was not certified in time".into())
 }

@@ -5,7 +5,7 @@
 
 #[path = "../../../node/client/examples/assets.rs"]
 #[allow(dead_code, reason = "the test calls `run`, not `main`")]
-mod assets;
+pub(crate) mod assets;
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,7 +1,7 @@
 //! `quipu-client` as an application uses it: its example against a real node, and what it depends on.
 
 #[path = "../../../node/client/examples/hello.rs"]
-#[expect(dead_code, reason = "the tests call the example's functions instead of its `main`")]
+#[expect(dead_code, reason = "the test calls `run`, not `main`")]
 mod hello;
 
 use std::path::Path;
@@ -22,6 +22,7 @@ use quipu_client::{Applied, Asset, Client, ClientSettings, KnownNetwork, ReadOpt
 use rustix::process::Signal;
 
 use crate::load::{connect, put};
+use crate::packages::assets;
 use crate::run::network::{Network, signal};
 use crate::run::said;
 
@@ -58,19 +59,19 @@ async fn distinguishes_an_unknown_outcome_from_a_transaction_that_was_not_accept
             key: "key".into(),
             value: "value".into(),
         };
-        hello::sign(genesis.network_id(), &secret, vec![put]).unwrap()
+        assets::sign(genesis.network_id(), &secret, vec![put]).unwrap()
     };
 
     // This also opens the connection, so the next transaction is sent although the node is paused.
     let client = connect().unwrap();
-    let rejected = hello::submit(&client, &put("missing"), TIMEOUT).await;
+    let rejected = assets::submit(&client, &put("missing"), TIMEOUT).await;
     let rejected = rejected.unwrap_err().to_string();
     assert!(rejected.starts_with("not accepted: operation 0"), "{rejected}");
 
     let transaction = put("default");
     signal(node, Signal::STOP);
-    let unanswered = hello::submit(&client, &transaction, SHORT).await;
-    let unsent = hello::submit(&connect().unwrap(), &put("default"), SHORT).await;
+    let unanswered = assets::submit(&client, &transaction, SHORT).await;
+    let unsent = assets::submit(&connect().unwrap(), &put("default"), SHORT).await;
     signal(node, Signal::CONT);
     assert_eq!(
         unanswered.unwrap_err().to_string(),
@@ -79,7 +80,7 @@ async fn distinguishes_an_unknown_outcome_from_a_transaction_that_was_not_accept
     let unsent = unsent.unwrap_err().to_string();
     assert!(unsent.starts_with("not accepted: no node answered"), "{unsent}");
 
-    let status = hello::submit(&client, &transaction, TIMEOUT).await.unwrap();
+    let status = assets::submit(&client, &transaction, TIMEOUT).await.unwrap();
     assert_eq!(status.outcome, Outcome::Applied);
     let (namespace, options) = (Namespace::new("default").unwrap(), ReadOptions::default());
     let history = client.history(&namespace, b"key", &options, TIMEOUT).await.unwrap();
