@@ -2,6 +2,7 @@
 //! submission.
 
 mod ranges;
+mod reads;
 
 use std::collections::BTreeSet;
 use std::future::Future;
