@@ -27,7 +27,7 @@ use crate::processes::{Processes, put};
 use crate::snapshot::{add, client_of, endpoint};
 
 fn node_key(network: &Processes, node: usize) -> SecretKey {
-    key_file::read(&network.dir(node).join(KEY_FILE), None).unwrap()
+    network.node_key(node)
 }
 
 /// Waits until the node in `slot` is connected to exactly these peers.

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::future::{Future, ready};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,34 +10,19 @@ use quipu_client::Client;
 use quipu_client::protocol::{CloseCode, RequestBody, ResponseBody, Unavailable};
 use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::Slot;
-use quipu_crypto::key::{PublicKey, SecretKey};
-use quipu_crypto::key_file;
+use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::evidence::{Evidence, SignedHeader};
 use quipu_ledger::vote::EngineId;
-use quipu_node::config::KEY_FILE;
-use quipu_node::network::{ConnectionDirectory, Network, NetworkSettings, PeerAddress, PeerEvent, RequestHandler};
+use quipu_node::network::{ConnectionDirectory, Network, NetworkSettings, PeerAddress, PeerEvent};
 use quipu_node::protocol::peer::{PeerFrame, encode_frame};
-use quipu_node::protocol::responder::Responder;
 use tokio::sync::{mpsc, watch};
 
+use crate::false_node::Respond;
 use crate::processes::{Processes, put};
 
 const WAIT: Duration = Duration::from_secs(10);
-
-/// The adversary serves no clients.
-struct Silent;
-
-impl RequestHandler for Silent {
-    fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Responder) {
-        reply.respond(ResponseBody::Unavailable(Unavailable::Busy));
-    }
-
-    fn call(&self, _: PublicKey, _: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        Box::pin(ready(ResponseBody::Unavailable(Unavailable::Busy)))
-    }
-}
 
 /// A block that `proposer` made, as any member can read it.
 async fn block_by(client: &Client, proposer: Slot) -> Block {
@@ -83,7 +67,7 @@ fn another(block: &Block, key: &SecretKey) -> PeerFrame {
 async fn speak_as(network: &Processes, node: usize, frame: &PeerFrame, done: impl Future<Output = ()>) {
     let membership = network.genesis.membership();
     let own = &membership.nodes[node];
-    let key = key_file::read(&network.dir(node).join(KEY_FILE), None).unwrap();
+    let key = network.node_key(node);
     let peers = membership.nodes.iter().filter(|peer| peer.slot != own.slot);
     let directory = ConnectionDirectory {
         peers: peers
@@ -98,7 +82,9 @@ async fn speak_as(network: &Processes, node: usize, frame: &PeerFrame, done: imp
     let settings = NetworkSettings::new(own.address.parse().unwrap(), own.slot, network.genesis.network_id());
     let (events, mut heard) = mpsc::channel(64);
     let (_keep, directory) = watch::channel(Arc::new(directory));
-    let listens = Network::start(settings, &key, directory, events, Arc::new(Silent)).unwrap();
+    // The adversary serves no clients.
+    let silent = Respond(|_| ready(ResponseBody::Unavailable(Unavailable::Busy)));
+    let listens = Network::start(settings, &key, directory, events, Arc::new(silent)).unwrap();
     let peers = listens.peers();
     let frame = encode_frame(frame);
     let speaks = async {
@@ -129,7 +115,7 @@ async fn a_node_that_signs_a_second_history_is_named_by_all_others_and_they_go_o
     let liar = nodes.iter().position(|node| node.slot == leader).unwrap();
     let name = nodes[liar].name.clone();
     network.kill(liar);
-    let key = key_file::read(&network.dir(liar).join(KEY_FILE), None).unwrap();
+    let key = network.node_key(liar);
 
     let others: Vec<usize> = (0..3).filter(|node| *node != liar).collect();
     let named = async {

@@ -14,6 +14,7 @@
 #[path = "../it/change_request.rs"]
 mod change_request;
 mod chaos;
+mod false_node;
 mod governed;
 mod history;
 mod processes;

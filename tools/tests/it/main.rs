@@ -9,6 +9,8 @@
 )]
 
 // Fixtures and harnesses.
+#[path = "../../../node/tests/cluster/false_node.rs"]
+mod false_node;
 #[path = "../run/lie.rs"]
 mod lie;
 mod load;

@@ -14,6 +14,7 @@ use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::{Height, NetworkId, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
+use quipu_crypto::key_file;
 use quipu_genesis::{Genesis, NodeFile, ceremony, development};
 use quipu_ledger::block::Block;
 use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, REPLAY_PURGE_STEP_MS};
@@ -176,6 +177,10 @@ impl Processes {
 
     pub(crate) fn dir(&self, node: usize) -> PathBuf {
         self.root.path().join(format!("node{}", node + 1))
+    }
+
+    pub(crate) fn node_key(&self, node: usize) -> SecretKey {
+        key_file::read(&self.dir(node).join(config::KEY_FILE), None).unwrap()
     }
 
     /// Sets `engine` in a node's configuration, which takes effect at its next start.

@@ -1,21 +1,14 @@
 //! A Byzantine sync peer. It has an honest node's key and address and responds like that node, but serves invalid
 //! snapshot data.
 
-use std::future::Future;
-use std::pin::Pin;
-use std::sync::Arc;
-
-use quipu_client::protocol::{CloseCode, RequestBody, ResponseBody, SyncResponse, Unavailable};
+use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody, SyncResponse, Unavailable};
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::Height;
-use quipu_crypto::key::{PublicKey, SecretKey};
-use quipu_crypto::key_file;
-use quipu_node::config::KEY_FILE;
-use quipu_node::network::{ConnectionDirectory, Network, NetworkSettings, RequestHandler};
-use quipu_node::protocol::responder::Responder;
-use tokio::sync::{mpsc, watch};
+use quipu_crypto::key::SecretKey;
+use quipu_node::network::Network;
 
 use super::WAIT;
+use crate::false_node::{self, Request, Respond};
 use crate::processes::Processes;
 
 /// What it lies about.
@@ -35,11 +28,19 @@ pub(crate) enum Lie {
     Ahead,
 }
 
-/// A running Byzantine sync peer.
-pub(crate) struct Deceiver {
-    network: Network,
+/// Takes the place of the first node, which is stopped.
+pub(crate) fn start(network: &Processes, lie: Lie) -> Network {
+    let key = network.node_key(0);
+    let honest = network.genesis.membership().nodes.iter().skip(1).map(Endpoint::from);
+    let client = Client::new(honest.collect(), &key, ClientSettings::default()).unwrap();
+    // This includes new nodes, which are not in the genesis.
+    let nodes = Vec::from_iter((1..network.count()).map(|node| network.node_key(node).public()));
+    let liar = Liar { client, key, lie };
+    let respond = Respond(move |request| liar.clone().respond(request));
+    false_node::start(&network.dir(0), None, &nodes, respond)
 }
 
+#[derive(Clone)]
 struct Liar {
     /// To the honest nodes.
     client: Client,
@@ -47,54 +48,18 @@ struct Liar {
     lie: Lie,
 }
 
-impl Deceiver {
-    /// Takes the place of the first node, which is stopped.
-    pub(crate) fn begin(network: &Processes, lie: Lie) -> Self {
-        let key = key_file::read(&network.dir(0).join(KEY_FILE), None).unwrap();
-        let membership = network.genesis.membership();
-        let honest = membership.nodes.iter().skip(1).map(Endpoint::from).collect();
-        let client = Client::new(honest, &key, ClientSettings::default()).unwrap();
-        let own = &membership.nodes[0];
-        // This includes new nodes, which are not in the genesis.
-        let nodes = (1..network.count()).map(|node| network.dir(node).join(KEY_FILE));
-        let nodes = nodes.map(|path| key_file::read(&path, None).unwrap().public());
-        let directory = ConnectionDirectory {
-            peers: Vec::new(),
-            members: nodes.chain([network.client_key.public()]).collect(),
-        };
-        let settings = NetworkSettings::new(own.address.parse().unwrap(), own.slot, network.genesis.network_id());
-        let (events, _) = mpsc::channel(1);
-        let (_, directory) = watch::channel(Arc::new(directory));
-        let liar = Liar {
-            client,
-            key: key.clone(),
-            lie,
-        };
-        let network = Network::start(settings, &key, directory, events, Arc::new(liar)).unwrap();
-        Self { network }
-    }
-
-    pub(crate) async fn end(self) {
-        self.network.close(CloseCode::Stopping).await;
-    }
-}
-
-impl RequestHandler for Liar {
-    fn submit(&self, _: PublicKey, _: Vec<u8>, reply: Responder) {
-        reply.respond(ResponseBody::Unavailable(Unavailable::Busy));
-    }
-
-    fn call(&self, _: PublicKey, call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        Box::pin(async move {
-            let honest = self.client.call(call, WAIT).await;
-            honest.map_or(ResponseBody::Unavailable(Unavailable::Busy), |answer| {
-                self.change(answer)
-            })
-        })
-    }
-}
-
 impl Liar {
+    async fn respond(self, request: Request) -> ResponseBody {
+        let busy = ResponseBody::Unavailable(Unavailable::Busy);
+        let call = match request {
+            Request::Call(call) => call,
+            Request::Extended(ExtendedRequestBody::Supply { request, .. }) => RequestBody::Supply(request),
+            _ => return busy,
+        };
+        let honest = self.client.call(call, WAIT).await;
+        honest.map_or(busy, |answer| self.change(answer))
+    }
+
     fn change(&self, honest: ResponseBody) -> ResponseBody {
         match (self.lie, honest) {
             (Lie::Chunk, ResponseBody::Supply(SyncResponse::Chunk(Some(mut bytes)))) => {

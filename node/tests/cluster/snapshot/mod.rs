@@ -1,15 +1,13 @@
 //! State sync of real nodes: a node joins during writes, survives being killed, and backfills the whole chain. Invalid
 //! data from a peer is rejected and fetched from another.
 
-use crate::change_request;
 mod deceiver;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use deceiver::{Deceiver, Lie};
-use processes::{Processes, SHORT_LIFETIME_MS, body, converged, copies};
-use quipu_client::protocol::{RequestBody, ResponseBody, Unavailable};
+use quipu_client::protocol::{CloseCode, RequestBody, ResponseBody, Unavailable};
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::{Height, NetworkId, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
@@ -27,7 +25,9 @@ use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::processes;
+use self::deceiver::Lie;
+use crate::change_request;
+use crate::processes::{Processes, SHORT_LIFETIME_MS, body, converged, copies};
 
 const EAGER_BLOCKS: u64 = 50;
 const WAIT: Duration = Duration::from_secs(10);
@@ -307,7 +307,7 @@ fn deceived(lie: Lie) -> String {
         add(&network, &client, &file).await
     });
     network.stop(0);
-    let deceiver = runtime.block_on(async { Deceiver::begin(&network, lie) });
+    let deceiver = deceiver::start(&network, lie);
     network.launch(3);
     runtime.block_on(async {
         let newcomer = client_of(&network, slot, &file);
@@ -318,7 +318,7 @@ fn deceived(lie: Lie) -> String {
             .await;
         newcomer.close().await;
         client.close().await;
-        deceiver.end().await;
+        deceiver.close(CloseCode::Stopping).await;
     });
     let log = network.logged(3);
     assert!(log.contains("state sync complete"), "{log}");
@@ -408,7 +408,7 @@ fn a_peer_that_claims_to_be_far_ahead_makes_no_node_restart() {
         config.log = "info,quipu_node::sync::lag_monitor=debug".to_owned();
     };
     let mut network = Processes::make(3, |_| {}, tune);
-    let deceiver = runtime.block_on(async { Deceiver::begin(&network, Lie::Ahead) });
+    let deceiver = deceiver::start(&network, Lie::Ahead);
     (1..3).for_each(|node| network.launch(node));
     let dismissed = format!("claimed={} needs_snapshot=false", u64::MAX);
     for node in 1..3 {
@@ -418,7 +418,7 @@ fn a_peer_that_claims_to_be_far_ahead_makes_no_node_restart() {
             log.matches(&dismissed).count() >= by_tier(1, 2)
         });
     }
-    runtime.block_on(deceiver.end());
+    runtime.block_on(deceiver.close(CloseCode::Stopping));
     network.stop_all();
     (1..3).for_each(|node| assert!(!network.logged(node).contains("; restarting ")));
 }

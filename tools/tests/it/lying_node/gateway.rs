@@ -3,14 +3,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quipu_client::protocol::{Entry, ExtendedRequestBody, ExtendedResponseBody, Rejection, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::{Height, NetworkId, TransactionId};
-use quipu_crypto::key::PublicKey;
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_ledger::codec;
@@ -19,12 +17,11 @@ use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::policy::{Detail, Name};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::network::{ConnectionDirectory, Network, NetworkSettings, RequestHandler};
-use quipu_node::protocol::responder::Responder;
+use quipu_node::network::Network;
 use quipu_testkit::Process;
-use tokio::sync::{mpsc, watch};
 
 use super::TIMEOUT;
+use crate::false_node::{self, Request, Respond};
 use crate::run::daemon::{free_address, node_command};
 
 /// What the gateway says about the first transaction, which it has the node apply.
@@ -92,31 +89,26 @@ pub(crate) fn start(dir: &Path, script: &Arc<Mutex<Script>>) -> (Process, Networ
     let config = fs::read_to_string(dir.join("node.toml")).unwrap();
     fs::write(dir.join("node.toml"), config.replacen(&listed.address, &address, 1)).unwrap();
     let process = Process::node(node_command(dir, &[]), dir);
-    let node = Client::new(
-        vec![Endpoint {
-            address,
-            ..listed.into()
-        }],
-        &key,
-        ClientSettings::default(),
-    )
-    .unwrap();
+    let endpoint = Endpoint {
+        address,
+        ..listed.into()
+    };
+    let node = Client::new(vec![endpoint], &key, ClientSettings::default()).unwrap();
     let (network, script) = (genesis.network_id(), Arc::clone(script));
-    let members = genesis.membership().members.iter().map(|member| member.key).collect();
-    let directory = watch::channel(Arc::new(ConnectionDirectory {
-        peers: Vec::new(),
-        members,
-    }))
-    .1;
-    let settings = NetworkSettings::new(listed.address.parse().unwrap(), listed.slot, network);
-    let gateway = Arc::new(Gateway { node, network, script });
-    (
-        process,
-        Network::start(settings, &key, directory, mpsc::channel(1).0, gateway).unwrap(),
-    )
+    let gateway = Gateway { node, network, script };
+    let respond = Respond(move |request| gateway.clone().respond(request));
+    (process, false_node::start(dir, None, &[], respond))
 }
 
 impl Gateway {
+    async fn respond(self, request: Request) -> ResponseBody {
+        match request {
+            Request::Submit(transaction) => self.apply(transaction).await,
+            Request::Call(request) => self.call(request).await,
+            Request::Extended(request) => self.call_extended(request).await,
+        }
+    }
+
     async fn apply(&self, transaction: SignedTransaction) -> ResponseBody {
         let overtaking = self.script.lock().unwrap().overtaking.take();
         if let Some(other) = overtaking {
@@ -176,73 +168,52 @@ impl Gateway {
         script.reads += 1;
         (script.answer, script.proof)
     }
-}
 
-type Response<'a> = Pin<Box<dyn Future<Output = ResponseBody> + Send + 'a>>;
-
-impl RequestHandler for Gateway {
-    fn submit(&self, _: PublicKey, transaction: Vec<u8>, reply: Responder) {
-        let (gateway, transaction) = (self.clone(), SignedTransaction::decode(transaction).unwrap());
-        tokio::spawn(async move { reply.respond(gateway.apply(transaction).await) });
-    }
-
-    fn call(&self, _: PublicKey, mut request: RequestBody) -> Response<'_> {
+    async fn call(&self, mut request: RequestBody) -> ResponseBody {
         let (answer, proof) = self.count_read();
         if let (RequestBody::Prove { id, .. }, Proof::Of(other)) = (&mut request, proof) {
             *id = other;
         }
-        let intercepted = self
-            .script
-            .lock()
-            .unwrap()
-            .intercept
-            .as_ref()
-            .map(|intercept| intercept(&request));
-        Box::pin(async move {
-            if let Some((delay, response)) = intercepted {
-                tokio::time::sleep(delay).await;
-                if let Some(response) = response {
-                    return response;
-                }
+        let intercepted = self.script.lock().unwrap().intercept.as_ref().map(|it| it(&request));
+        if let Some((delay, response)) = intercepted {
+            tokio::time::sleep(delay).await;
+            if let Some(response) = response {
+                return response;
             }
-            let mut response = self.node.call(request.clone(), TIMEOUT).await.unwrap();
-            match (&request, &mut response) {
-                (_, ResponseBody::Proof { .. }) if proof == Proof::Withheld => return ResponseBody::NotCertified,
-                (_, ResponseBody::Proof { receipt }) if proof == Proof::Damaged => receipt[40] ^= 1,
-                (RequestBody::Get { key, .. }, ResponseBody::Value { entry, .. }) if answer == Answer::Aborted => {
-                    *entry = self.aborted_record(key).or(entry.take());
-                }
-                (_, ResponseBody::StateProof { proof: bytes }) if proof == Proof::OnlyReceipts => bytes.truncate(40),
-                (RequestBody::Get { .. }, ResponseBody::Value { entry: Some(entry), .. })
-                    if answer == Answer::Repeated =>
-                {
-                    let script = self.script.lock().unwrap();
-                    for operation in script.submitted.iter().flat_map(|sent| &sent.body().operations) {
-                        if let Operation::Put { key, value, .. } = operation
-                            && *key == entry.key
-                        {
-                            entry.value.clone_from(value);
-                        }
+        }
+        let mut response = self.node.call(request.clone(), TIMEOUT).await.unwrap();
+        match (&request, &mut response) {
+            (_, ResponseBody::Proof { .. }) if proof == Proof::Withheld => return ResponseBody::NotCertified,
+            (_, ResponseBody::Proof { receipt }) if proof == Proof::Damaged => receipt[40] ^= 1,
+            (RequestBody::Get { key, .. }, ResponseBody::Value { entry, .. }) if answer == Answer::Aborted => {
+                *entry = self.aborted_record(key).or(entry.take());
+            }
+            (_, ResponseBody::StateProof { proof: bytes }) if proof == Proof::OnlyReceipts => bytes.truncate(40),
+            (RequestBody::Get { .. }, ResponseBody::Value { entry: Some(entry), .. }) if answer == Answer::Repeated => {
+                let script = self.script.lock().unwrap();
+                for operation in script.submitted.iter().flat_map(|sent| &sent.body().operations) {
+                    if let Operation::Put { key, value, .. } = operation
+                        && *key == entry.key
+                    {
+                        entry.value.clone_from(value);
                     }
                 }
-                _ => {}
             }
-            if let Some(edit) = &self.script.lock().unwrap().edit {
-                edit(&mut response);
-            }
-            response
-        })
+            _ => {}
+        }
+        if let Some(edit) = &self.script.lock().unwrap().edit {
+            edit(&mut response);
+        }
+        response
     }
 
-    fn call_extended(&self, _: PublicKey, request: ExtendedRequestBody) -> Response<'_> {
+    async fn call_extended(&self, request: ExtendedRequestBody) -> ResponseBody {
         let (answer, _) = self.count_read();
-        Box::pin(async move {
-            match (&request, answer) {
-                (ExtendedRequestBody::Detail { .. }, Answer::Failed(detail) | Answer::Cause(detail)) => {
-                    ExtendedResponseBody::Detail(Some(detail.code().to_owned())).to_response()
-                }
-                _ => self.node.call_extended(request, None, TIMEOUT).await.unwrap(),
+        match (&request, answer) {
+            (ExtendedRequestBody::Detail { .. }, Answer::Failed(detail) | Answer::Cause(detail)) => {
+                ExtendedResponseBody::Detail(Some(detail.code().to_owned())).to_response()
             }
-        })
+            _ => self.node.call_extended(request, None, TIMEOUT).await.unwrap(),
+        }
     }
 }

@@ -3,18 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use futures_util::future::BoxFuture;
-use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody};
+use quipu_client::protocol::RequestBody;
 use quipu_client::{Client, ClientSettings, KnownNetwork, SeedNode};
-use quipu_crypto::key::PublicKey;
-use quipu_crypto::key_file;
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::config::KEY_FILE;
-use quipu_node::network::{ConnectionDirectory, Network, NetworkSettings, RequestHandler};
+use quipu_node::network::Network;
 use quipu_node::protocol::responder::Responder;
 use quipu_testkit::{reserve_address, wait_for_async};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot};
 
+use crate::false_node::{self, Request, Respond};
 use crate::governed::WAIT;
 use crate::processes::Processes;
 
@@ -22,60 +19,34 @@ pub(super) struct Interposer {
     /// A client that verifies receipts, and reaches the node through the interposer.
     pub(super) client: Client,
     pub(super) submissions: mpsc::UnboundedReceiver<(SignedTransaction, Responder)>,
-    handler: Arc<Forwarder>,
-    _listener: (Network, watch::Sender<Arc<ConnectionDirectory>>),
-}
-
-struct Forwarder {
-    node: Client,
-    submissions: mpsc::UnboundedSender<(SignedTransaction, Responder)>,
-    state_reads: AtomicUsize,
-}
-
-impl RequestHandler for Forwarder {
-    fn submit(&self, _: PublicKey, bytes: Vec<u8>, reply: Responder) {
-        drop(
-            self.submissions
-                .send((SignedTransaction::decode(bytes).unwrap(), reply)),
-        );
-    }
-
-    fn call(&self, _: PublicKey, request: RequestBody) -> BoxFuture<'_, ResponseBody> {
-        self.state_reads
-            .fetch_add(matches!(request, RequestBody::Get { .. }).into(), Ordering::Relaxed);
-        Box::pin(async { self.node.call(request, WAIT).await.unwrap() })
-    }
-
-    fn call_extended(&self, _: PublicKey, request: ExtendedRequestBody) -> BoxFuture<'_, ResponseBody> {
-        self.state_reads.fetch_add(1, Ordering::Relaxed);
-        Box::pin(async { self.node.call_extended(request, None, WAIT).await.unwrap() })
-    }
+    state_reads: Arc<AtomicUsize>,
+    _listener: Network,
 }
 
 impl Interposer {
     pub(super) async fn start(network: &Processes) -> Self {
-        let (key, address) = (
-            key_file::read(&network.dir(0).join(KEY_FILE), None).unwrap(),
-            reserve_address(),
-        );
         let (sender, submissions) = mpsc::unbounded_channel();
-        let handler = Arc::new(Forwarder {
-            node: network.client(),
-            submissions: sender,
-            state_reads: AtomicUsize::new(0),
+        let (node, state_reads) = (network.client(), Arc::new(AtomicUsize::new(0)));
+        let reads = Arc::clone(&state_reads);
+        let respond = Respond(move |request: Request| {
+            let reads_state = matches!(request, Request::Call(RequestBody::Get { .. }) | Request::Extended(_));
+            reads.fetch_add(reads_state.into(), Ordering::Relaxed);
+            let (node, sender) = (node.clone(), sender.clone());
+            async move {
+                match request {
+                    Request::Call(request) => node.call(request, WAIT).await.unwrap(),
+                    Request::Extended(request) => node.call_extended(request, None, WAIT).await.unwrap(),
+                    Request::Submit(transaction) => {
+                        let (reply, response) = oneshot::channel();
+                        drop(sender.send((transaction, Responder::new(|body| drop(reply.send(body))))));
+                        response.await.unwrap()
+                    }
+                }
+            }
         });
-        let (peers, members) = (Vec::new(), [network.client_key.public()].into());
-        let (keep, directory) = watch::channel(Arc::new(ConnectionDirectory { peers, members }));
-        let settings = NetworkSettings::new(address, network.founders()[0], network.genesis.network_id());
-        let listener = Network::start(
-            settings,
-            &key,
-            directory,
-            mpsc::channel(1).0,
-            Arc::<Forwarder>::clone(&handler),
-        )
-        .unwrap();
-        let contact = SeedNode::try_from(format!("{}@{address}", key.public())).unwrap();
+        let (key, address) = (network.genesis.membership().nodes[0].key, reserve_address().to_string());
+        let listener = false_node::start(&network.dir(0), Some(&address), &[], respond);
+        let contact = SeedNode::try_from(format!("{key}@{address}")).unwrap();
         // The client must never give up on the interposer, and turn to the node itself.
         let patient = ClientSettings {
             connect_timeout: WAIT,
@@ -88,21 +59,19 @@ impl Interposer {
         let client = wait_for_async("a client is connected to the interposer", async || {
             let client = Client::for_network(known.clone(), &network.client_key, patient.clone()).unwrap();
             client.governance(WAIT).await.unwrap();
-            (handler.state_reads.swap(0, Ordering::Relaxed) > 0)
-                .then_some(client)
-                .ok_or(())
+            (state_reads.swap(0, Ordering::Relaxed) > 0).then_some(client).ok_or(())
         })
         .await;
         Self {
             client,
             submissions,
-            handler,
-            _listener: (listener, keep),
+            state_reads,
+            _listener: listener,
         }
     }
 
     /// The number of reads of keys, levels and details since the last call.
     pub(super) fn take_reads(&self) -> usize {
-        self.handler.state_reads.swap(0, Ordering::Relaxed)
+        self.state_reads.swap(0, Ordering::Relaxed)
     }
 }
