@@ -1,23 +1,24 @@
 //! `cargo xtask bench`: the harness for all developers' benchmarks. None of them asserts a speed.
 //!
-//! Those that need a network start their own, and generate load with `quipu bench`. Those that link RocksDB are built
-//! and run through cargo, so that xtask itself stays quick to build.
+//! [`ratios`] runs workloads on new networks, in alternating rounds. To add one, give it a variant of `Workload` there.
+//! The benchmarks that link RocksDB are built and run through cargo, so that xtask itself stays quick to build.
 
 mod archive;
 mod etcd;
 mod gateway;
 mod host;
 mod http;
+mod import;
 mod interleaved;
 mod mirror;
 mod network;
 mod nodes;
-mod payments;
+mod random_puts;
 pub(crate) mod ratios;
 mod report;
 mod restart;
 mod rules;
-mod standard;
+mod testbed;
 mod usage;
 mod witness;
 
@@ -39,25 +40,15 @@ pub(crate) struct BenchOptions {
     #[command(subcommand)]
     benchmark: Option<Benchmark>,
     #[command(flatten)]
-    standard: standard::StandardOptions,
+    ratios: ratios::RatiosOptions,
 }
 
 #[derive(clap::Subcommand)]
 enum Benchmark {
-    /// The headline workload and others, relative to another build and to etcd, in alternating turns on three nodes.
+    /// The workloads of the manual, relative to a baseline, another build and etcd, in alternating turns.
     Ratios(ratios::RatiosOptions),
-    /// The rate of payments relative to that of plain puts, in interleaved runs on three nodes.
-    Payments(payments::PaymentsOptions),
-    /// The rate of puts under the example rules relative to that without rules, in alternating runs on three nodes.
-    Rules(rules::RulesOptions),
-    /// The size of an archive, and the rates and memory of `archive create`, a Parquet export, `verify` and `audit`.
-    Archive(archive::ArchiveOptions),
-    /// The rate, the lag and the memory of `quipu mirror`, on SQLite and PostgreSQL in alternating runs.
-    Mirror(mirror::MirrorOptions),
-    /// A witness's CPU time relative to a node's, and the time, memory and disk space in which a new one catches up.
-    Witness(witness::WitnessOptions),
-    /// The rate and the latency of puts through `quipu gateway`, relative to the Rust client, in alternating runs.
-    Gateway(gateway::GatewayOptions),
+    /// The latency of a lone put relative to another build, in turns so short that a few percent show.
+    Latency(interleaved::LatencyOptions),
     /// The CPU time and the bytes written for a put as one store grows, without a network.
     Throughput {
         /// Number of puts.
@@ -97,6 +88,10 @@ struct Programs {
     /// Use the programs in this folder instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+    /// The engine of their nodes (default: raft). Those of --against always run Raft, so pass the same build there to
+    /// compare the engines.
+    #[arg(long, value_parser = ["raft", "paxos"])]
+    engine: Option<String>,
 }
 
 impl Programs {
@@ -106,17 +101,12 @@ impl Programs {
     }
 }
 
-/// Runs the named benchmark, or the standard set.
+/// Runs the named benchmark, or else `ratios`.
 pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
     match &options.benchmark {
-        None => standard::run(root, &options.standard),
+        None => ratios::run(root, &options.ratios),
         Some(Benchmark::Ratios(options)) => ratios::run(root, options),
-        Some(Benchmark::Payments(options)) => payments::run(root, options),
-        Some(Benchmark::Rules(options)) => rules::run(root, options),
-        Some(Benchmark::Archive(options)) => archive::run(root, options),
-        Some(Benchmark::Mirror(options)) => mirror::run(root, options),
-        Some(Benchmark::Witness(options)) => witness::run(root, options),
-        Some(Benchmark::Gateway(options)) => gateway::run(root, options),
+        Some(Benchmark::Latency(options)) => interleaved::run(root, options),
         Some(Benchmark::Throughput {
             puts,
             keys,

@@ -144,7 +144,7 @@ enum Task {
     },
     /// Run seeds of the deterministic simulator with fault injection, or print the trace of one seed.
     Simulate(simulate::Options),
-    /// Run a benchmark. Without a name, run the standard set on one and three nodes, in under five minutes.
+    /// Run a benchmark. Without a name, run `ratios`.
     Bench(bench::BenchOptions),
     /// For each mutant of the consensus engines, find the first seed and the scenarios that kill it.
     Mutants {
@@ -216,12 +216,12 @@ mod tests {
         Arguments::command().debug_assert();
         let parses = |line: &str| Arguments::try_parse_from(format!("xtask {line}").split(' ')).is_ok();
         for line in [
-            "bench --programs a --name d",
-            "bench --against a",
+            "bench --programs a --against b --engine paxos",
+            "bench latency --against a",
             "bench ratios --against a --etcd --workloads headline,lone --filled 1000 --rounds 1 --seconds 1",
         ] {
             assert!(parses(line), "{line}");
         }
-        assert!(!parses("bench --name a ratios"));
+        assert!(!parses("bench --save a ratios"));
     }
 }

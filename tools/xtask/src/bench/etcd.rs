@@ -3,12 +3,12 @@
 //! The members have etcd's default settings, so they sync their log before they acknowledge a put. Only the storage
 //! quota is raised.
 
-use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use anyhow::{Context, bail};
+use quipu_testkit::Process;
 use serde_json::Value;
 
 use crate::command;
@@ -26,20 +26,12 @@ pub(super) struct Etcd {
     addresses: [(SocketAddr, SocketAddr); 3],
 }
 
-/// A running member. Dropping this kills it.
-struct Member(Child);
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ended_already = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
 impl Etcd {
     /// Installs etcd if it is missing, and builds the load generator.
     pub(super) fn prepare(root: &Path) -> anyhow::Result<Self> {
         println!("\n== etcd and its load generator");
         let environment = setup::prepare(root, Purpose::Etcd, false)?;
+        quipu_testkit::find_program("setpriv").context("etcd is started with `setpriv`; install util-linux")?;
         command::run(command::cargo(root, &environment).args(["build", "--release", "--example", "etcd_load"]))?;
         let target = setup::target_directory(root)?;
         Ok(Self {
@@ -52,24 +44,24 @@ impl Etcd {
     /// Starts a cluster with its data in `folder`, sends puts, stops it, and returns the report.
     pub(super) fn measure(&self, folder: &Path, clients: u32, seconds: u32) -> anyhow::Result<Value> {
         let members = MEMBERS.iter().zip(self.addresses);
-        let members = members.map(|(name, addresses)| self.start(folder, name, addresses));
-        let _running = members.collect::<anyhow::Result<Vec<_>>>()?;
+        let members = Vec::from_iter(members.map(|(name, addresses)| self.start(folder, name, addresses)));
         let mut load = Command::new(&self.load_generator);
         load.args(["--clients", &clients.to_string(), "--seconds", &seconds.to_string()]);
         load.args(self.addresses.map(|(client, _)| client.to_string()));
         let output = load.output().context("cannot start etcd_load")?;
         if !output.status.success() {
+            let last_line = |member: &Process| member.log().lines().last().unwrap_or("an empty log").to_owned();
             bail!(
                 "`{}` failed: {}\n{}",
                 command::display(&load),
                 String::from_utf8_lossy(&output.stderr).trim(),
-                MEMBERS.map(|name| last_log_line(folder, name)).join("\n")
+                Vec::from_iter(members.iter().map(last_line)).join("\n")
             );
         }
         serde_json::from_slice(&output.stdout).context("etcd_load printed no JSON")
     }
 
-    fn start(&self, folder: &Path, name: &str, (client, peer): (SocketAddr, SocketAddr)) -> anyhow::Result<Member> {
+    fn start(&self, folder: &Path, name: &str, (client, peer): (SocketAddr, SocketAddr)) -> Process {
         let cluster = MEMBERS.iter().zip(self.addresses);
         let cluster = Vec::from_iter(cluster.map(|(name, (_, peer))| format!("{name}=http://{peer}")));
         let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
@@ -82,31 +74,10 @@ impl Etcd {
             .args(["--name", name, "--initial-cluster", &cluster.join(",")])
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args([
-                "--quota-backend-bytes",
-                QUOTA_BYTES,
-                "--logger",
-                "zap",
-                "--log-level",
-                "error",
-            ])
+            .args(["--quota-backend-bytes", QUOTA_BYTES])
+            .args(["--logger", "zap", "--log-level", "error"])
             .arg("--data-dir")
-            .arg(folder.join(name))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(File::create(log_file(folder, name))?);
-        Ok(Member(
-            etcd.spawn()
-                .context("cannot start etcd with `setpriv`; install util-linux")?,
-        ))
+            .arg(folder.join(name));
+        Process::spawn(etcd, &folder.join(name).with_extension("log"))
     }
-}
-
-fn log_file(folder: &Path, name: &str) -> PathBuf {
-    folder.join(name).with_extension("log")
-}
-
-fn last_log_line(folder: &Path, name: &str) -> String {
-    let log = fs::read_to_string(log_file(folder, name)).unwrap_or_default();
-    format!("{name}: {}", log.lines().last().unwrap_or("its log is empty"))
 }

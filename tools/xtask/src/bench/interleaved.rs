@@ -1,21 +1,23 @@
-//! `cargo xtask bench --against`: compares two builds on a machine whose speed drifts. Each build has its own network,
+//! `cargo xtask bench latency`: compares two builds on a machine whose speed drifts. Each build has its own network,
 //! and their clients take short turns, so that drift affects both alike.
 //!
 //! One client runs at a time, while the other is paused with SIGSTOP. Rates and tail latencies include those pauses and
 //! are not shown. CPU time includes what a network uses while it is idle.
 
 use std::fs::File;
-use std::path::Path;
-use std::process::Child;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use quipu_testkit::Process;
+use rustix::process::Signal;
 use serde_json::Value;
 
+use super::Programs;
 use super::network::Network;
-use super::report::{self, Metric};
+use super::report::Metric;
+use crate::cleanup::CleanupGuard;
 
 /// The length of a turn: much longer than a put, and much shorter than the drift in the machine's speed.
 const TURN: Duration = Duration::from_millis(150);
@@ -31,30 +33,25 @@ const FIGURES: [(&str, Metric); 3] = [
     ),
 ];
 
-/// A running client. Dropping this kills it, because a paused process would never exit.
-struct Client(Child);
-
-impl Client {
-    /// Sends a signal and returns `true`, or returns `false` if the client has finished.
-    fn signal(&mut self, signal: Signal) -> anyhow::Result<bool> {
-        if let Some(status) = self.0.try_wait()? {
-            ensure!(status.success(), "a client failed: {status}");
-            return Ok(false);
-        }
-        kill_process(Pid::from_child(&self.0), signal)?;
-        Ok(true)
-    }
+#[derive(clap::Args)]
+pub(crate) struct LatencyOptions {
+    #[command(flatten)]
+    programs: Programs,
+    /// The folder with the programs of the other build.
+    #[arg(long, value_name = "DIR")]
+    against: PathBuf,
 }
 
-impl Drop for Client {
-    fn drop(&mut self) {
-        let _ended_already = self.0.kill().and_then(|()| self.0.wait());
-    }
+pub(super) fn run(root: &Path, LatencyOptions { programs, against }: &LatencyOptions) -> anyhow::Result<()> {
+    let (other, ours) = (against.join("quipu"), programs.quipu(root)?);
+    CleanupGuard::scope("latency", &ours, |folder| {
+        compare(&other, &ours, programs.engine.as_deref(), folder)
+    })
 }
 
 /// Compares one client's puts with the programs `other` and `ours`, on networks in `folder`. Only `ours` gets
 /// the `engine`.
-pub(super) fn run(other: &Path, ours: &Path, engine: Option<&str>, folder: &Path) -> anyhow::Result<()> {
+fn compare(other: &Path, ours: &Path, engine: Option<&str>, folder: &Path) -> anyhow::Result<()> {
     let networks = [
         Network::new(other, folder.join("other")),
         Network::new(ours, folder.join("ours")).with_engine(engine),
@@ -63,29 +60,29 @@ pub(super) fn run(other: &Path, ours: &Path, engine: Option<&str>, folder: &Path
     for network in &networks {
         network.start("3")?;
     }
-    let mut clients = Vec::new();
+    let (mut clients, report) = (Vec::new(), |network: &Network| network.dir.with_extension("json"));
     for network in &networks {
-        let report = File::create(network.dir.with_extension("json"))?;
-        clients.push(Client(network.command(&LOAD).stdout(report).spawn()?));
+        let file = File::create(report(network))?;
+        clients.push(Process::adopt(network.command(&LOAD).stdout(file).spawn()?));
     }
-    take_turns(&mut clients)?;
-    let [other, ours] = networks.map(|network| report::read(&network.dir.with_extension("json")));
-    print(&other?, &ours?)
+    take_turns(&clients)?;
+    let [other, ours] = networks.map(|network| std::fs::read(report(&network)));
+    print(&serde_json::from_slice(&other?)?, &serde_json::from_slice(&ours?)?)
 }
 
 /// Runs the clients in turns until all have finished.
-fn take_turns(clients: &mut [Client]) -> anyhow::Result<()> {
-    for client in &mut *clients {
-        client.signal(Signal::STOP)?;
-    }
-    let mut is_running = true;
-    while std::mem::take(&mut is_running) {
-        for client in &mut *clients {
-            if client.signal(Signal::CONT)? {
-                thread::sleep(TURN);
-                is_running |= client.signal(Signal::STOP)?;
-            }
+fn take_turns(clients: &[Process]) -> anyhow::Result<()> {
+    let running = || clients.iter().filter(|client| client.exit_status().is_none());
+    running().for_each(|client| client.signal(Signal::STOP));
+    while running().next().is_some() {
+        for client in running() {
+            client.resume();
+            thread::sleep(TURN);
+            client.signal(Signal::STOP);
         }
+    }
+    for status in clients.iter().filter_map(Process::exit_status) {
+        ensure!(status.success(), "a client failed: {status}");
     }
     Ok(())
 }
@@ -118,20 +115,14 @@ exit 1
 "#;
 
     #[test]
-    fn each_runs_while_the_other_is_stopped_and_a_failure_is_told() {
+    fn each_runs_while_the_other_is_stopped_and_a_failure_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let shell = |words: &[&str]| {
-            Client(
-                Command::new("sh")
-                    .arg("-c")
-                    .args(words)
-                    .current_dir(&dir)
-                    .spawn()
-                    .unwrap(),
-            )
+            let child = Command::new("sh").arg("-c").args(words).current_dir(&dir).spawn();
+            Process::adopt(child.unwrap())
         };
-        take_turns(&mut [shell(&[WATCH, "a", "b"]), shell(&[WATCH, "b", "a"])]).unwrap();
-        let error = take_turns(&mut [shell(&["exit 0"]), shell(&["exit 5"])]).unwrap_err();
+        take_turns(&[shell(&[WATCH, "a", "b"]), shell(&[WATCH, "b", "a"])]).unwrap();
+        let error = take_turns(&[shell(&["exit 0"]), shell(&["exit 5"])]).unwrap_err();
         assert_eq!(error.to_string(), "a client failed: exit status: 5");
     }
 }

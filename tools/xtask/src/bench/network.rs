@@ -4,11 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use serde_json::Value;
 
-use super::HEADLINE;
-use super::report::{Metric, field};
 use crate::command;
 
 /// How long a node may take to start, to become idle or to stop. With a large state, each can take minutes.
@@ -21,7 +19,7 @@ pub(super) fn patient_timeout() -> String {
 
 /// A network's folder, and the program that runs it. Create it under a `CleanupGuard`, which stops it after a failure.
 pub(super) struct Network {
-    quipu: PathBuf,
+    pub(super) quipu: PathBuf,
     pub(super) dir: PathBuf,
     engine: Option<String>,
 }
@@ -56,14 +54,9 @@ impl Network {
 
     /// Runs `quipu bench` with `options`, which are separated by spaces, and returns its report.
     pub(super) fn bench(&self, options: &str) -> anyhow::Result<Value> {
-        self.run(&std::iter::once("bench").chain(options.split(' ')).collect::<Vec<_>>())
-    }
-
-    /// Runs the headline workload with further `options`, and returns the rate that it reached.
-    pub(super) fn headline_rate(&self, options: &str) -> anyhow::Result<f64> {
-        let report = self.bench(&format!("{HEADLINE} {options}"))?;
-        ensure!(field(&report, "/failed") == "0", "puts were refused: {report}");
-        Metric::At("/rate").read(&report).context("the report has no rate")
+        self.run(&Vec::from_iter(
+            std::iter::once("bench").chain(options.split_whitespace()),
+        ))
     }
 
     /// Returns a `quipu` command for this network, with JSON output.

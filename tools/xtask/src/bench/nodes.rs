@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::http;
 use super::network::{Network, PATIENCE};
 use super::report::field;
-use super::usage::cpu_seconds;
+use super::usage::cpu_seconds_of;
 
 /// Short, because a process's counters disappear with it, and the last reading must come after its last flush.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -102,8 +102,11 @@ impl Nodes {
 
     /// The mean CPU time that the nodes have used since their start.
     pub(super) fn mean_cpu_seconds(&self) -> anyhow::Result<f64> {
-        let each = self.processes.iter().map(|process| cpu_seconds(&process.stat()?));
-        Ok(each.sum::<anyhow::Result<f64>>()? / f64::from(u32::try_from(self.processes.len())?))
+        let each = self
+            .processes
+            .iter()
+            .map(|process| cpu_seconds_of(process.pid.try_into()?));
+        Ok(each.sum::<anyhow::Result<f64>>()? / self.processes.len() as f64)
     }
 
     /// The last block that any of the nodes has executed.

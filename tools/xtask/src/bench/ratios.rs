@@ -1,4 +1,4 @@
-//! `cargo xtask bench ratios`: this build relative to another build and to etcd.
+//! `cargo xtask bench ratios`: each workload relative to its baseline, to another build and to etcd.
 //!
 //! A round gives each system one turn with each workload. Only one system runs at a time, and every other round has the
 //! reverse order. Ratios are taken within a round, so that drift in the machine's speed affects all systems alike.
@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use summary::Turn;
 
 use super::etcd::Etcd;
-use super::{HEADLINE, Programs, host};
+use super::testbed::Testbed;
+use super::{HEADLINE, Programs, archive, gateway, host, import, mirror, rules, witness};
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
 use crate::setup::{self, Purpose};
@@ -38,13 +39,13 @@ const KEY_SPACE: &str = "00000000";
 pub(crate) struct RatiosOptions {
     #[command(flatten)]
     programs: Programs,
-    /// Also measure the nodes of the programs in this folder. This build's `quipu bench` sends the load to both.
+    /// Also measure the programs in this folder. This build's `quipu bench` sends the load to both.
     #[arg(long, value_name = "DIR")]
     against: Option<PathBuf>,
     /// Also measure etcd, with the headline and lone workloads. Unpacks Debian's package if etcd is not on the PATH.
     #[arg(long)]
     etcd: bool,
-    /// The workloads, separated by commas.
+    /// The workloads, separated by commas. Their baselines run too.
     #[arg(
         long,
         value_name = "NAMES",
@@ -52,6 +53,9 @@ pub(crate) struct RatiosOptions {
         default_value = "headline,batched,payments,lone"
     )]
     workloads: Vec<Workload>,
+    /// Run every workload.
+    #[arg(long, conflicts_with = "workloads")]
+    all: bool,
     /// Also run the headline workload on a state of this many keys, from 100 to a billion, and on an empty one. This
     /// build fills one network, and its turns add to that state. The build of --against writes only the first tenth.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(BATCH_PUTS..=1_000_000_000))]
@@ -63,12 +67,15 @@ pub(crate) struct RatiosOptions {
     /// a lone turn takes a third as long as the others.
     #[arg(long, value_name = "N", default_value_t = 15, value_parser = clap::value_parser!(u32).range(1..=120))]
     seconds: u32,
-    /// Also write the full report of each turn to this file, as JSON.
+    /// Length of the chains of the mirror, witness and archive workloads, relative to the usual one, up to 10000.
+    #[arg(long, value_name = "PERCENT", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=10_000))]
+    size: u64,
+    /// Also write the full report of each turn to this file, as JSON. `quipu bench --render` makes a page of it.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
 }
 
-/// What a turn sends. All puts write new random keys with 200-byte values.
+/// What a turn measures, in the order of a round. Each workload is adjacent to its baseline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Workload {
     /// The first tenth of the keys of `--filled`, batched. Both builds write it, to compare them on equal states.
@@ -86,41 +93,96 @@ enum Workload {
     Batched,
     /// Payments with random ids, from 200 payers and 1,024 clients.
     Payments,
+    /// The same at the highest protocol level instead of level 1. Its baseline is `payments`.
+    PaymentsUpgraded,
     /// One client, which waits for each put.
     Lone,
+    /// One caller of the gateway. Its baseline is `lone`.
+    GatewayLone,
+    /// 256 clients of one sender, which signs its puts during the turn.
+    Client,
+    /// 256 callers of the gateway. Its baseline is `client`.
+    Gateway,
+    /// `quipu tx import` of an NDJSON file.
+    Import,
+    /// Shipments under the example rules. Its baseline is `no-rules`.
+    Rules,
+    /// The headline workload with shipments as values.
+    NoRules,
+    /// Shipments on a network whose rules are in another namespace. Its baseline is `no-rules`.
+    RulesElsewhere,
+    /// The rate, the lag and the memory of `quipu mirror` with SQLite.
+    MirrorSqlite,
+    /// The same with PostgreSQL.
+    MirrorPostgres,
+    /// A witness's CPU time, and the time, memory and disk space in which a new one catches up.
+    Witness,
+    /// The size of an archive, and the rates and memory of the commands that write and read it.
+    Archive,
 }
 
-impl Workload {
-    /// The fills, and then the order of a round, in which the two that are compared are adjacent.
-    const ALL: [Self; 7] = [
-        Self::FillStart,
-        Self::FillRest,
-        Self::Filled,
-        Self::Headline,
-        Self::Batched,
-        Self::Payments,
-        Self::Lone,
-    ];
+/// A function that measures one turn, and returns a report with the fields that [`summary`] reads.
+type Measurement = fn(&Testbed<'_>) -> anyhow::Result<Value>;
 
-    const fn name(self) -> &'static str {
-        match self {
-            Self::FillStart => "fill-start",
-            Self::FillRest => "fill-rest",
-            Self::Filled => "filled",
-            Self::Headline => "headline",
-            Self::Batched => "batched",
-            Self::Payments => "payments",
-            Self::Lone => "lone",
+impl Workload {
+    /// The fills, and then the order of a round.
+    fn all() -> impl Iterator<Item = Self> {
+        [Self::FillStart, Self::FillRest, Self::Filled]
+            .iter()
+            .chain(Self::value_variants())
+            .copied()
+    }
+
+    fn name(self) -> String {
+        match (self.to_possible_value(), self) {
+            (Some(value), _) => value.get_name().to_owned(),
+            (None, Self::FillStart) => "fill-start".to_owned(),
+            (None, Self::FillRest) => "fill-rest".to_owned(),
+            (None, _) => "filled".to_owned(),
         }
+    }
+
+    /// The workload with which this one is compared, and its label in the summary.
+    const fn baseline(self) -> Option<(Self, &'static str)> {
+        match self {
+            Self::Filled => Some((Self::Headline, "empty")),
+            Self::PaymentsUpgraded => Some((Self::Payments, "level 1")),
+            Self::GatewayLone => Some((Self::Lone, "client")),
+            Self::Gateway => Some((Self::Client, "client")),
+            Self::Rules | Self::RulesElsewhere => Some((Self::NoRules, "no rules")),
+            _ => None,
+        }
+    }
+
+    /// The workload's own measurement, or `None` if it is a run of `quipu bench` with [`Self::arguments`].
+    fn measurement(self) -> Option<Measurement> {
+        Some(match self {
+            Self::GatewayLone => |testbed| gateway::measure(testbed, 1),
+            Self::Gateway => |testbed| gateway::measure(testbed, gateway::CALLERS),
+            Self::Import => import::measure,
+            Self::MirrorSqlite => mirror::measure_sqlite,
+            Self::MirrorPostgres => mirror::measure_postgres,
+            Self::Witness => witness::measure,
+            Self::Archive => archive::measure,
+            _ => return None,
+        })
     }
 
     /// The arguments to `quipu bench`, except for the length of the run.
     fn arguments(self) -> String {
         let puts = match self {
-            Self::Payments => return format!("{PAYMENTS} {PRESIGN_ALL}"),
-            Self::Filled | Self::Headline => format!("{HEADLINE} {PRESIGN_ALL}"),
+            Self::Payments | Self::PaymentsUpgraded => return format!("{PAYMENTS} {PRESIGN_ALL}"),
+            Self::Rules | Self::NoRules | Self::RulesElsewhere => {
+                return format!("{HEADLINE} {PRESIGN_ALL} {}", rules::arguments(self == Self::Rules));
+            }
             Self::FillStart | Self::FillRest | Self::Batched => format!("{BATCHED} --operations {BATCH_PUTS}"),
             Self::Lone => format!("--keys random --value-bytes 200 --clients 1 {PRESIGN_ALL}"),
+            // With 1 MiB, all but the first 1,024 puts are signed during the turn, as a gateway must sign them.
+            Self::Client => format!(
+                "--keys random --value-bytes 200 --clients {} --memory 1",
+                gateway::CALLERS
+            ),
+            _ => format!("{HEADLINE} {PRESIGN_ALL}"),
         };
         format!("{puts} --key-space {KEY_SPACE}")
     }
@@ -128,7 +190,7 @@ impl Workload {
     /// The duration of a turn in a round of `seconds`. A lone client's latency needs no state to build up.
     const fn seconds(self, seconds: u32) -> u32 {
         match self {
-            Self::Lone => seconds.div_ceil(3),
+            Self::Lone | Self::GatewayLone => seconds.div_ceil(3),
             _ => seconds,
         }
     }
@@ -137,9 +199,9 @@ impl Workload {
     fn max_rate(self, system: System, earlier: &[Turn]) -> f64 {
         let first_guess = match self {
             // Most of these are signed during the turn, so a surplus costs nothing.
-            Self::Batched => return 40_000.0,
+            Self::Batched | Self::Client => return 40_000.0,
             Self::Lone => 4_000.0,
-            Self::Payments => 20_000.0,
+            Self::Payments | Self::PaymentsUpgraded => 20_000.0,
             _ => 30_000.0,
         };
         let earlier = earlier
@@ -159,7 +221,7 @@ impl Workload {
     }
 }
 
-/// What a turn measures.
+/// The programs that a turn runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum System {
     Other,
@@ -208,17 +270,21 @@ impl RatiosOptions {
 
     /// The turns of a round, in order.
     fn schedule(&self, round: u32) -> Vec<(Workload, System)> {
-        let has_workload = |workload| match workload {
-            Workload::Filled | Workload::Headline if self.filled.is_some() => true,
-            _ => self.workloads.contains(&workload),
-        };
+        let mut selected = Vec::from(if self.all {
+            Workload::value_variants()
+        } else {
+            &self.workloads
+        });
+        selected.extend(self.filled.map(|_| Workload::Filled));
+        let baselines = Vec::from_iter(selected.iter().filter_map(|workload| Some(workload.baseline()?.0)));
+        let has_workload = |workload| selected.contains(&workload) || baselines.contains(&workload);
         let has_system = |workload: Workload, system| match system {
             System::Other => self.against.is_some() && workload != Workload::Filled,
             System::Ours => true,
             System::Etcd => self.etcd && workload.etcd_clients().is_some(),
         };
-        let turns = Workload::ALL.map(|workload| System::ALL.map(|system| (workload, system)));
-        let mut turns = turns.concat();
+        let turns = Workload::all().flat_map(|workload| System::ALL.map(|system| (workload, system)));
+        let mut turns = Vec::from_iter(turns);
         turns.retain(|(workload, system)| has_workload(*workload) && has_system(*workload, *system));
         if round.is_multiple_of(2) {
             turns.reverse();
@@ -236,16 +302,22 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
     if setup::prepare(root, Purpose::Etcd, false).is_err() {
         return Ok(Outcome::Skipped("etcd is not installed"));
     }
+    if setup::downloads::postgresql(&setup::target_directory(root)?).is_none() {
+        return Ok(Outcome::Skipped("PostgreSQL is not installed"));
+    }
     let options = RatiosOptions {
         programs: Programs {
             programs: Some(programs.to_owned()),
+            engine: None,
         },
         against: Some(programs.to_owned()),
         etcd: true,
-        workloads: Workload::value_variants().to_vec(),
+        workloads: Vec::new(),
+        all: true,
         filled: Some(1_000),
         rounds: 1,
         seconds: 1,
+        size: 1,
         save: None,
     };
     let turns = measure(root, &options)?;
@@ -254,6 +326,8 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         "ours / other",
         "ours / etcd",
         "ours / empty",
+        "ours - client",
+        "audit: puts a second",
         "restart, ms",
         "payments a second",
         "fill-start: bytes",
@@ -287,7 +361,7 @@ fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<Vec<Turn>> {
     let machine = host::describe(root);
     let save = |turns: &[Turn]| {
         let Some(file) = &options.save else { return Ok(()) };
-        let document = json!({"machine": machine, "turns": Vec::from_iter(turns.iter().map(Turn::to_json))});
+        let document = json!({"machine": machine, "runs": Vec::from_iter(turns.iter().map(Turn::to_json))});
         std::fs::write(file, format!("{document:#}")).with_context(|| format!("cannot write {}", file.display()))
     };
     let ours = options.programs.quipu(root)?;
@@ -296,7 +370,10 @@ fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<Vec<Turn>> {
     save(&turns)?;
     let finished = CleanupGuard::scope("ratios", &ours, |folder| {
         let runner = TurnRunner {
+            root,
+            size_percent: options.size,
             ours: &ours,
+            engine: options.programs.engine.as_deref(),
             other: other.as_deref(),
             etcd: etcd.as_ref(),
             filled_folder: folder,
@@ -384,6 +461,10 @@ mod tests {
             schedule("ratios --filled 100 --workloads lone", 1),
             "filled ours, headline ours, lone ours"
         );
+        assert_eq!(
+            schedule("ratios --against a --workloads gateway", 1),
+            "client other, client ours, gateway other, gateway ours"
+        );
     }
 
     #[test]
@@ -412,6 +493,28 @@ mod tests {
         assert_eq!(lengths("ratios"), [11, 13, 15, 17, 19]);
         assert_eq!(lengths("ratios --rounds 1 --seconds 7"), [7]);
         assert_eq!(lengths("ratios --rounds 2 --seconds 1"), [1, 1]);
+    }
+
+    #[test]
+    fn a_network_is_taken_down_if_its_turn_fails() {
+        // A fake `quipu` that records its arguments, and fails at the first put.
+        let script = r#"#!/bin/sh
+echo "$*" >>"$(dirname "$0")/asked"
+case "$*" in
+*"network up"*) mkdir -p "$QUIPU_NETWORK"; : >"$QUIPU_NETWORK/genesis.toml";;
+*"tx put"*) exit 5;;
+esac
+echo '{}'
+"#;
+        let folder = tempfile::tempdir().unwrap();
+        setup::write_script(&folder.path().join("quipu"), script).unwrap();
+        let line = format!("ratios --engine paxos --programs {}", folder.path().display());
+        let error = run(folder.path(), &options(&line)).unwrap_err();
+        assert!(format!("{error:#}").contains("the headline turn of ours"), "{error:#}");
+        let asked = std::fs::read_to_string(folder.path().join("asked")).unwrap();
+        assert!(asked.lines().next().unwrap().ends_with("--engine paxos"), "{asked}");
+        assert!(asked.ends_with("network down\n"), "{asked}");
+        assert_eq!(asked.lines().count(), 3, "up, the put, down: {asked}");
     }
 
     #[test]

@@ -1,9 +1,5 @@
 //! Reads figures from the JSON reports of `quipu bench`, and summarises them.
 
-use std::collections::BTreeMap;
-use std::path::Path;
-
-use anyhow::Context;
 use serde_json::Value;
 
 /// The location of a figure in a report.
@@ -24,31 +20,6 @@ impl Metric {
             }
         }
     }
-}
-
-/// The values of each figure, one for each round.
-#[derive(Default)]
-pub(super) struct Figures(BTreeMap<String, Vec<f64>>);
-
-impl Figures {
-    pub(super) fn add(&mut self, subject: &str, name: &str, value: f64) {
-        let label = format!("{subject:10} {name:36}");
-        println!("{label} {value:.2}");
-        self.0.entry(label).or_default().push(value);
-    }
-
-    pub(super) fn print_medians(&self) {
-        println!("\n== median (lowest to highest)");
-        for (label, values) in &self.0 {
-            println!("{label} {}", median_and_range(values, 2).unwrap_or_default());
-        }
-    }
-}
-
-/// Reads a saved report.
-pub(super) fn read(path: &Path) -> anyhow::Result<Value> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-    serde_json::from_str(&text).with_context(|| format!("{} is not a saved benchmark result", path.display()))
 }
 
 /// Formats the value at a JSON pointer, or `-` if there is none.

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use procfs::process::{Process, Stat};
+use anyhow::ensure;
+use procfs::process::Process;
 
 use crate::command;
 
@@ -16,42 +16,49 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// What one run of a command took.
 pub(super) struct Usage {
     pub(super) seconds: f64,
-    pub(super) cpu_seconds: f64,
-    pub(super) peak_mib: u64,
+    cpu_seconds: f64,
+    peak_mib: u64,
 }
 
-/// The user and system time of a process.
-pub(super) fn cpu_seconds(stat: &Stat) -> anyhow::Result<f64> {
-    let ticks = u32::try_from(stat.utime.saturating_add(stat.stime)).context("the process ran too long")?;
-    Ok(f64::from(ticks) / f64::from(u32::try_from(procfs::ticks_per_second())?))
+impl Usage {
+    /// The rate, the CPU time and the memory of a command that handled this many puts. The names begin with `subject`.
+    pub(super) fn figures(&self, subject: &str, puts: u64) -> [(String, f64); 3] {
+        [
+            (format!("{subject}: puts a second"), puts as f64 / self.seconds),
+            (format!("{subject}: cpu us a put"), self.cpu_seconds * 1e6 / puts as f64),
+            (format!("{subject}: peak MiB"), self.peak_mib as f64),
+        ]
+    }
+}
+
+/// The user and system time of a process. It can be read until the process has been waited for.
+pub(super) fn cpu_seconds_of(pid: u32) -> anyhow::Result<f64> {
+    let stat = Process::new(pid.try_into()?)?.stat()?;
+    Ok(stat.utime.saturating_add(stat.stime) as f64 / procfs::ticks_per_second() as f64)
+}
+
+/// The peak resident memory of a process, or `None` if it has exited.
+pub(super) fn peak_kib_of(pid: u32) -> Option<u64> {
+    Process::new(pid.try_into().ok()?).ok()?.status().ok()?.vmhwm
 }
 
 /// Runs a command to its end, which must be a success.
 pub(super) fn measure(command: &mut Command) -> anyhow::Result<Usage> {
     let started = Instant::now();
     let mut child = command.stdout(Stdio::null()).spawn()?;
-    let process = Process::new(i32::try_from(child.id())?)?;
-    let mut peak_kib = 0;
+    let (process, mut peak_kib) = (Process::new(child.id().try_into()?)?, 0);
     // A process that has exited keeps its CPU time until it is waited for, but not its peak memory.
-    let stat = loop {
-        let stat = process.stat()?;
-        if stat.state == 'Z' {
-            break stat;
-        }
-        peak_kib = process
-            .status()
-            .ok()
-            .and_then(|status| status.vmhwm)
-            .unwrap_or(peak_kib);
+    while process.stat()?.state != 'Z' {
+        peak_kib = peak_kib_of(child.id()).unwrap_or(peak_kib);
         std::thread::sleep(POLL_INTERVAL);
-    };
-    let seconds = started.elapsed().as_secs_f64();
-    ensure!(child.wait()?.success(), "`{}` failed", command::display(command));
-    Ok(Usage {
-        seconds,
-        cpu_seconds: cpu_seconds(&stat)?,
+    }
+    let usage = Usage {
+        seconds: started.elapsed().as_secs_f64(),
+        cpu_seconds: cpu_seconds_of(child.id())?,
         peak_mib: peak_kib.div_euclid(1024),
-    })
+    };
+    ensure!(child.wait()?.success(), "`{}` failed", command::display(command));
+    Ok(usage)
 }
 
 pub(super) fn size_of_tree(path: &Path) -> anyhow::Result<u64> {

@@ -1,38 +1,24 @@
-//! `cargo xtask bench witness`: what a witness costs under the headline workload, and how fast a new one catches up.
+//! The workload `witness`: what a witness costs under the headline workload, and how fast a new one catches up.
 
-use std::num::NonZeroU32;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use quipu_testkit::{Process, reserve_address};
+use serde_json::{Value, json};
 
+use super::http;
 use super::network::{Network, patient_timeout};
-use super::nodes::Nodes;
-use super::report::{Figures, field};
-use super::usage::{cpu_seconds, measure, size_of_tree};
-use super::{Programs, http};
-use crate::cleanup::CleanupGuard;
+use super::report::field;
+use super::testbed::Testbed;
+use super::usage::{self, cpu_seconds_of, peak_kib_of, size_of_tree};
 
 /// How often the feeder's lag is read. Each reading adds to its CPU time.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-#[derive(clap::Args)]
-pub(crate) struct WitnessOptions {
-    #[command(flatten)]
-    programs: Programs,
-    /// Number of times that each figure is measured.
-    #[arg(long, value_name = "N", default_value = "3")]
-    rounds: NonZeroU32,
-    /// Duration of each run of the headline workload.
-    #[arg(long, value_name = "N", default_value = "8")]
-    seconds: NonZeroU32,
-    /// Number of blocks in the long chain. The short one has a quarter as many, or what the headline workload has left.
-    #[arg(long, value_name = "N", default_value = "100000")]
-    blocks: NonZeroU32,
-}
+/// The name and the usual number of blocks of each chain. The short one has more if the headline workload left more.
+const CHAINS: [(&str, u64); 2] = [("short", 25_000), ("long", 100_000)];
 
 /// A running witness. Dropping it kills the process.
 struct Witness {
@@ -43,104 +29,78 @@ struct Witness {
     operations: String,
 }
 
-pub(super) fn run(root: &Path, options: &WitnessOptions) -> anyhow::Result<()> {
-    let quipu = options.programs.quipu(root)?;
-    let mut figures = Figures::default();
-    CleanupGuard::scope("witness", &quipu, |folder| {
-        let network = Network::new(&quipu, folder.join("net"));
-        network.start("3")?;
-        let nodes = Nodes::of(&network)?;
-        let start = |name: &str| Witness::start(&quipu.with_file_name("quipu-node"), &network, folder.join(name));
-        follow(&network, &nodes, &start("following")?, options, &mut figures)?;
-        for (chain, blocks) in [("short", options.blocks.get() / 4), ("long", options.blocks.get())] {
-            // A lone client gets a block for each put.
-            if let missing @ 1.. = u64::from(blocks).saturating_sub(nodes.greatest_height()?) {
-                network.bench(&format!("--clients 1 --transactions {missing}"))?;
-            }
-            nodes.wait_until_idle()?;
-            for round in 0..options.rounds.get() {
-                for (name, value) in catch_up(&network, &start(&format!("{chain}{round}"))?, blocks)? {
-                    figures.add("catch-up", &format!("{chain} chain: {name}"), value);
-                }
-            }
-        }
-        network.stop()
-    })?;
-    figures.print_medians();
-    Ok(())
+pub(super) fn measure(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
+    let mut figures = Vec::from(follow(testbed)?.map(|(name, value)| (format!("following: {name}"), value)));
+    for (chain, blocks) in CHAINS {
+        let caught_up = catch_up(testbed, chain, testbed.sized(blocks))?;
+        figures.extend(caught_up.map(|(name, value)| (format!("{chain} chain: {name}"), value)));
+    }
+    Ok(json!({"figures": Value::from_iter(figures)}))
 }
 
-/// Feeds `witness` under the headline workload, and compares its CPU time with the nodes' in the same period.
-fn follow(
-    network: &Network,
-    nodes: &Nodes,
-    witness: &Witness,
-    options: &WitnessOptions,
-    figures: &mut Figures,
-) -> anyhow::Result<()> {
-    let metrics = reserve_address().to_string();
+/// Feeds a witness under the headline workload, and compares its CPU time with the nodes' in the same period.
+fn follow(testbed: &Testbed<'_>) -> anyhow::Result<[(&'static str, f64); 4]> {
+    let (network, nodes) = (&testbed.network, &testbed.nodes);
+    let (witness, metrics) = (Witness::start(network, "following")?, reserve_address().to_string());
     let feeder = witness.feed(network, ["--metrics", &metrics]);
     let feeder = Process::spawn(feeder, &network.dir.join("feeder.log"));
     let cpu_when_current = || {
-        let height = float(nodes.greatest_height()?)?;
+        let height = nodes.greatest_height()?;
         feeder.wait_until("the witness has every block", || {
             witness.height().is_ok_and(|held| held >= height)
         });
-        let cpu = |process| cpu_seconds(&inspect(process)?.stat()?);
-        anyhow::Ok((nodes.mean_cpu_seconds()?, cpu(&witness.process)?, cpu(&feeder)?))
+        let [witness, feeder] = [witness.process.id(), feeder.id()].map(cpu_seconds_of);
+        anyhow::Ok((nodes.mean_cpu_seconds()?, witness?, feeder?))
     };
     // The first run adds the senders to the membership.
-    network.headline_rate("--transactions 1024")?;
-    for _ in 0..options.rounds.get() {
-        let (node_before, witness_before, feeder_before) = cpu_when_current()?;
-        let mut lag = 0.0_f64;
-        let rate = thread::scope(|scope| {
-            let load = scope.spawn(|| network.headline_rate(&format!("--seconds {}", options.seconds)));
-            while !load.is_finished() {
-                lag = lag.max(http::metric(&metrics, "quipu_feeder_lag_seconds")?);
-                thread::sleep(POLL_INTERVAL);
-            }
-            load.join().map_err(|_panic| anyhow!("the load's thread panicked"))?
-        })?;
-        let (node_after, witness_after, feeder_after) = cpu_when_current()?;
-        let percent = |seconds: f64| 100.0 * seconds / (node_after - node_before);
-        for (name, value) in [
-            ("puts a second", rate),
-            ("witness, % of a node's CPU", percent(witness_after - witness_before)),
-            ("feeder, % of a node's CPU", percent(feeder_after - feeder_before)),
-            ("greatest lag, s", lag),
-        ] {
-            figures.add("headline", name, value);
-        }
-    }
-    Ok(())
+    testbed.load("--transactions 1024")?;
+    let (node_before, witness_before, feeder_before) = cpu_when_current()?;
+    let mut lag = 0.0_f64;
+    let rate = testbed.load_and_poll("", || {
+        lag = lag.max(http::metric(&metrics, "quipu_feeder_lag_seconds")?);
+        thread::sleep(POLL_INTERVAL);
+        Ok(())
+    })?;
+    let (node_after, witness_after, feeder_after) = cpu_when_current()?;
+    let percent = |seconds: f64| 100.0 * seconds / (node_after - node_before);
+    Ok([
+        ("puts a second", rate),
+        ("witness, % of a node's CPU", percent(witness_after - witness_before)),
+        ("feeder, % of a node's CPU", percent(feeder_after - feeder_before)),
+        ("greatest lag, s", lag),
+    ])
 }
 
-/// Feeds a new witness the whole chain, which has at least `blocks` blocks.
-fn catch_up(network: &Network, witness: &Witness, blocks: u32) -> anyhow::Result<[(&'static str, f64); 4]> {
-    let fed = measure(&mut witness.feed(network, ["--once", &patient_timeout()]))?;
+/// Extends the chain to at least `blocks` blocks, and feeds all of it to a new witness.
+fn catch_up(testbed: &Testbed<'_>, name: &str, blocks: u64) -> anyhow::Result<[(&'static str, f64); 4]> {
+    let network = &testbed.network;
+    // A lone client gets a block for each put.
+    if let missing @ 1.. = blocks.saturating_sub(testbed.nodes.greatest_height()?) {
+        network.bench(&format!("--clients 1 --transactions {missing}"))?;
+    }
+    testbed.nodes.wait_until_idle()?;
+    let witness = Witness::start(network, name)?;
+    let fed = usage::measure(&mut witness.feed(network, ["--once", &patient_timeout()]))?;
     let height = witness.height()?;
-    ensure!(
-        height >= f64::from(blocks),
-        "the witness has {height} of {blocks} blocks"
-    );
-    let peak_kib = inspect(&witness.process)?
-        .status()?
-        .vmhwm
-        .context("the witness has ended")?;
+    ensure!(height >= blocks, "the witness has {height} of {blocks} blocks");
+    let peak_kib = peak_kib_of(witness.process.id()).context("the witness has ended")?;
     Ok([
-        ("blocks", height),
+        ("blocks", height as f64),
         ("seconds", fed.seconds),
-        ("peak MiB", float(peak_kib)? / 1024.0),
-        ("bytes on disk a block", float(size_of_tree(&witness.dir)?)? / height),
+        ("peak MiB", peak_kib as f64 / 1024.0),
+        (
+            "bytes on disk a block",
+            size_of_tree(&witness.dir)? as f64 / height as f64,
+        ),
     ])
 }
 
 impl Witness {
-    /// Creates a witness in `dir` with the program `quipu_node`, and waits until it listens.
-    fn start(quipu_node: &Path, network: &Network, dir: PathBuf) -> anyhow::Result<Self> {
+    /// Creates a witness in the folder `name` of the network, and waits until it listens.
+    fn start(network: &Network, name: &str) -> anyhow::Result<Self> {
+        let dir = network.dir.join(name);
         let command = |arguments: &[&str]| {
-            let mut command = Command::new(quipu_node);
+            let mut command = Command::new(network.quipu.with_file_name("quipu-node"));
             command.args(["witness", "--dir"]).arg(&dir).args(arguments);
             command.arg("--genesis").arg(network.dir.join("genesis.toml"));
             command
@@ -178,15 +138,7 @@ impl Witness {
         feed
     }
 
-    fn height(&self) -> anyhow::Result<f64> {
+    fn height(&self) -> anyhow::Result<u64> {
         http::metric(&self.operations, "quipu_witness_height")
     }
-}
-
-fn inspect(process: &Process) -> anyhow::Result<procfs::process::Process> {
-    Ok(procfs::process::Process::new(i32::try_from(process.id())?)?)
-}
-
-fn float(count: u64) -> anyhow::Result<f64> {
-    Ok(f64::from(u32::try_from(count)?))
 }

@@ -10,14 +10,19 @@ use crate::bench::etcd::Etcd;
 use crate::bench::network::Network;
 use crate::bench::nodes::{Nodes, Usage};
 use crate::bench::report::field;
-use crate::bench::restart;
+use crate::bench::testbed::Testbed;
+use crate::bench::{restart, rules};
 use crate::cleanup::CleanupGuard;
 
 /// The timeout of a transaction. It outlasts a write stall or the rebuild of an index, but not the transaction's lifetime.
 const TIMEOUT: &str = "4min";
 
 pub(super) struct TurnRunner<'a> {
+    pub(super) root: &'a Path,
+    pub(super) size_percent: u64,
     pub(super) ours: &'a Path,
+    /// The engine of this build's nodes.
+    pub(super) engine: Option<&'a str>,
     pub(super) other: Option<&'a Path>,
     pub(super) etcd: Option<&'a Etcd>,
     /// Holds this build's filled network, which is stopped between its turns.
@@ -44,6 +49,18 @@ impl TurnRunner<'_> {
         if let (System::Etcd, Some(etcd), Some(clients)) = (system, self.etcd, workload.etcd_clients()) {
             return CleanupGuard::scope("turn", self.ours, |folder| etcd.measure(folder, clients, seconds));
         }
+        if let Some(measure) = workload.measurement() {
+            return CleanupGuard::scope("turn", self.ours, |folder| {
+                let network = self.network(system, folder);
+                measure(&Testbed {
+                    root: self.root,
+                    nodes: self.set_up(&network, workload)?,
+                    network,
+                    seconds,
+                    size_percent: self.size_percent,
+                })
+            });
+        }
         let supply = (max_rate * f64::from(seconds)).ceil();
         let report = self.run_quipu(workload, system, &format!("--seconds {seconds} --prepare {supply}"))?;
         if field(&report, "/ended_early") == "true" {
@@ -53,26 +70,44 @@ impl TurnRunner<'_> {
         Ok(report)
     }
 
-    fn run_quipu(&self, workload: Workload, system: System, length: &str) -> anyhow::Result<Value> {
+    fn network(&self, system: System, folder: &Path) -> Network {
         let quipu = self.other.filter(|_| system == System::Other).unwrap_or(self.ours);
-        let run_in = |folder: &Path| self.measure(&Network::new(quipu, folder.join(system.name())), workload, length);
+        Network::new(quipu, folder.join(system.name())).with_engine(self.engine.filter(|_| system == System::Ours))
+    }
+
+    /// Starts `network`, creating it if necessary, prepares it for the workload, and waits until it is idle.
+    fn set_up(&self, network: &Network, workload: Workload) -> anyhow::Result<Nodes> {
+        network.start(if workload == Workload::Archive { "1" } else { "3" })?;
+        // Whatever a node does only at its first write must not fall into the turn.
+        network.run(&["tx", "put", "bench/warm-up", "x", "--timeout", TIMEOUT])?;
+        match workload {
+            Workload::PaymentsUpgraded => drop(network.run(&["network", "upgrade"])?),
+            Workload::Rules => rules::prepare(self.root, network, Some(rules::LOADED))?,
+            Workload::NoRules => rules::prepare(self.root, network, None)?,
+            Workload::RulesElsewhere => rules::prepare(self.root, network, Some("default"))?,
+            _ => {}
+        }
+        let nodes = Nodes::of(network)?;
+        nodes.wait_until_idle().map(|_| nodes)
+    }
+
+    fn run_quipu(&self, workload: Workload, system: System, length: &str) -> anyhow::Result<Value> {
+        let run_in = |folder: &Path| self.measure(&self.network(system, folder), workload, length);
         match (workload, system) {
             (Workload::FillStart | Workload::FillRest | Workload::Filled, System::Ours) => run_in(self.filled_folder),
             _ => CleanupGuard::scope("turn", self.ours, run_in),
         }
     }
 
-    /// Starts `network`, creating it if necessary. Returns the report of `quipu bench`, with the further fields
-    /// `restart_ms` and `until_stopped`.
+    /// Returns the report of `quipu bench`, with the further fields `restart_ms` and `until_stopped`.
     fn measure(&self, network: &Network, workload: Workload, length: &str) -> anyhow::Result<Value> {
-        network.start("3")?;
-        let client = Network::new(self.ours, network.dir.clone());
-        // Whatever a node does only at its first write must not fall into the turn.
-        client.run(&["tx", "put", "bench/warm-up", "x", "--timeout", TIMEOUT])?;
-        let nodes = Nodes::of(network)?;
-        let before = nodes.wait_until_idle()?;
+        let nodes = self.set_up(network, workload)?;
+        let (before, client) = (nodes.usage()?, Network::new(self.ours, network.dir.clone()));
         let mut report = client.bench(&format!("{} {length} --timeout {TIMEOUT}", workload.arguments()))?;
         let loaded = nodes.usage()?;
+        if matches!(workload, Workload::Rules | Workload::NoRules | Workload::RulesElsewhere) {
+            rules::check(network, &report, workload == Workload::Rules)?;
+        }
         let restarts = matches!(workload, Workload::Headline | Workload::Filled);
         let restart = restarts.then(|| restart::measure(network)).transpose()?;
         let stopped = Nodes::of(network)?.stop()?;

@@ -1,27 +1,38 @@
 //! Formats the figures of each turn, and their medians and ratios over all rounds.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Div as _, Sub as _};
+
 use serde_json::{Value, json};
 
 use super::{System, Workload};
 use crate::bench::report::{Metric, field, median_and_range};
 
-/// The name, the location and the decimal places of each figure of a workload. A report may lack some of them.
-fn figures(workload: Workload) -> [(String, Metric, usize); 7] {
+/// The figure whose difference from the baseline is shown too.
+const MEDIAN_LATENCY: &str = "p50, us";
+
+/// The name, the value and the decimal places of each figure in a report: first those of `quipu bench` that it has,
+/// and then those in its object `figures`, which are particular to the workload.
+fn figures(workload: Workload, report: &Value) -> Vec<(String, f64, usize)> {
     let (unit, rate, cpu) = match workload {
-        Workload::Payments => ("payment", "/rate", "cpu_us_per_transaction"),
+        Workload::Payments | Workload::PaymentsUpgraded => ("payment", "/rate", "cpu_us_per_transaction"),
         _ => ("put", "/puts_per_s", "cpu_us_per_put"),
     };
     let peak = Metric::At("/until_stopped/resident_peak_mib");
     let written = Metric::At("/until_stopped/written_per_operation");
-    [
+    let shared = [
         (format!("{unit}s a second"), Metric::At(rate), 0),
-        ("p50, us".to_owned(), Metric::At("/latency_us/p50"), 0),
+        (MEDIAN_LATENCY.to_owned(), Metric::At("/latency_us/p50"), 0),
         ("p99, us".to_owned(), Metric::At("/latency_us/p99"), 0),
         (format!("cpu us a {unit}, all processes"), Metric::ProcessSum(cpu), 1),
         ("peak MiB of a node".to_owned(), peak, 0),
         (format!("bytes a {unit}, each node"), written, 0),
         ("restart, ms".to_owned(), Metric::At("/restart_ms"), 0),
-    ]
+    ];
+    let shared = shared.map(|(name, metric, decimals)| Some((name, metric.read(report)?, decimals)));
+    let own = report.get("figures").and_then(Value::as_object).into_iter().flatten();
+    let own = own.map(|(name, value)| Some((name.clone(), value.as_f64()?, 2)));
+    shared.into_iter().chain(own).flatten().collect()
 }
 
 /// Counts that are zero in an undisturbed turn: a name and a location.
@@ -46,22 +57,22 @@ impl Turn {
     pub(super) fn line(&self) -> String {
         let (workload, system) = (self.workload.name(), self.system.name());
         format!(
-            "{workload:10} {system:5}  {}",
+            "{workload:17} {system:5}  {}",
             format_figures(self.workload, &self.report)
         )
     }
 
     pub(super) fn to_json(&self) -> Value {
         let (workload, system) = (self.workload.name(), self.system.name());
-        json!({"round": self.round, "workload": workload, "system": system, "report": self.report})
+        let name = format!("{workload}, {system}, round {}", self.round);
+        json!({"name": name, "round": self.round, "workload": workload, "system": system, "report": self.report})
     }
 }
 
 /// Formats the figures of a report, and whatever disturbed its run, in one line.
 fn format_figures(workload: Workload, report: &Value) -> String {
-    let figures = figures(workload)
-        .into_iter()
-        .filter_map(|(name, metric, decimals)| Some(format!("{name} {:.decimals$}", metric.read(report)?)));
+    let figures = figures(workload, report).into_iter();
+    let figures = figures.map(|(name, value, decimals)| format!("{name} {value:.decimals$}"));
     let disturbances = DISTURBANCES.iter().filter_map(|(name, pointer)| {
         let count = field(report, pointer);
         (count != "0" && count != "-").then(|| format!("{name} {count}"))
@@ -72,47 +83,76 @@ fn format_figures(workload: Workload, report: &Value) -> String {
 /// For each workload and figure, the values of each system, and the ratios between turns of the same round.
 pub(super) fn text(turns: &[Turn]) -> String {
     let mut lines = Vec::new();
-    for workload in Workload::ALL {
-        for (figure, metric, decimals) in &figures(workload) {
-            let of = |workload, system| values(turns, workload, system, metric);
-            let mut rows = Vec::new();
-            for system in System::ALL {
-                let values = Vec::from_iter(of(workload, system).into_iter().map(|(_, value)| value));
-                rows.push((system.name().to_owned(), median_and_range(&values, *decimals)));
-            }
-            for system in [System::Other, System::Etcd] {
-                let ratios = ratios(&of(workload, System::Ours), &of(workload, system));
-                rows.push((format!("ours / {}", system.name()), ratios));
-            }
-            for system in System::ALL.into_iter().filter(|_| workload == Workload::Filled) {
-                let ratios = ratios(&of(workload, system), &of(Workload::Headline, system));
-                rows.push((format!("{} / empty", system.name()), ratios));
-            }
+    for workload in Workload::all() {
+        let mut shown = BTreeSet::new();
+        let reports = turns.iter().filter(|turn| turn.workload == workload);
+        let all = reports.flat_map(|turn| figures(workload, &turn.report));
+        for (figure, _, decimals) in all.filter(|(name, ..)| shown.insert(name.clone())) {
             let mut heading = Some(format!("{}: {figure}", workload.name()));
-            for (name, text) in rows {
-                let Some(text) = text else { continue };
-                lines.push(format!("{:42} {name:14} {text}", heading.take().unwrap_or_default()));
+            for (name, values, decimals) in rows(turns, workload, &figure, decimals) {
+                let Some(text) = median_and_range(&values, decimals) else {
+                    continue;
+                };
+                lines.push(format!("{:56} {name:16} {text}", heading.take().unwrap_or_default()));
             }
         }
     }
     lines.join("\n")
 }
 
-/// Each round in which the system's turn has the figure, with its value.
-fn values(turns: &[Turn], workload: Workload, system: System, metric: &Metric) -> Vec<(u32, f64)> {
+/// The label, the value in each round, and the decimal places of each row of one figure.
+fn rows(turns: &[Turn], workload: Workload, figure: &str, decimals: usize) -> Vec<(String, Vec<f64>, usize)> {
+    let of = |workload, system| values(turns, workload, system, figure);
+    let mut rows = Vec::new();
+    for system in System::ALL {
+        rows.push((
+            system.name().to_owned(),
+            of(workload, system).into_values().collect(),
+            decimals,
+        ));
+    }
+    for system in [System::Other, System::Etcd] {
+        let ratios = compare(&of(workload, System::Ours), &of(workload, system), f64::div);
+        rows.push((format!("ours / {}", system.name()), ratios, 2));
+    }
+    let Some((baseline, label)) = workload.baseline() else {
+        return rows;
+    };
+    for system in System::ALL {
+        let (name, values, bases) = (system.name(), of(workload, system), of(baseline, system));
+        rows.push((format!("{name} / {label}"), compare(&values, &bases, f64::div), 2));
+        if figure == MEDIAN_LATENCY {
+            rows.push((
+                format!("{name} - {label}"),
+                compare(&values, &bases, f64::sub),
+                decimals,
+            ));
+        }
+    }
+    rows
+}
+
+/// The value of a figure in each round in which the system's turn has it.
+fn values(turns: &[Turn], workload: Workload, system: System, figure: &str) -> BTreeMap<u32, f64> {
     let turns = turns
         .iter()
         .filter(|turn| (turn.workload, turn.system) == (workload, system));
-    Vec::from_iter(turns.filter_map(|turn| Some((turn.round, metric.read(&turn.report)?))))
+    let value = |turn: &Turn| {
+        figures(workload, &turn.report)
+            .into_iter()
+            .find(|(name, ..)| name == figure)
+    };
+    turns.filter_map(|turn| Some((turn.round, value(turn)?.1))).collect()
 }
 
-/// Formats the ratios of the values of the same round.
-fn ratios(values: &[(u32, f64)], bases: &[(u32, f64)]) -> Option<String> {
-    let ratios = values.iter().filter_map(|(round, value)| {
-        let (_, base) = bases.iter().find(|(other, base)| other == round && *base > 0.0)?;
-        Some(value / base)
-    });
-    median_and_range(&Vec::from_iter(ratios), 2)
+/// Applies `operation` to each value and the base of the same round. Leaves out a round whose base is zero.
+fn compare(values: &BTreeMap<u32, f64>, bases: &BTreeMap<u32, f64>, operation: fn(f64, f64) -> f64) -> Vec<f64> {
+    let base = |round| bases.get(round).copied().filter(|base| *base > 0.0);
+    Vec::from_iter(
+        values
+            .iter()
+            .filter_map(|(round, value)| Some(operation(*value, base(round)?))),
+    )
 }
 
 #[cfg(test)]
@@ -146,6 +186,27 @@ mod tests {
             "ours / etcd 2.00 (1.00 to 4.00)",
         ];
         assert_eq!(Vec::from_iter(lines), expected);
+    }
+
+    #[test]
+    fn a_workload_shows_its_own_figures_and_the_latency_that_it_adds() {
+        let reports = [
+            (Workload::Lone, json!({"latency_us": {"p50": 200}})),
+            (
+                Workload::GatewayLone,
+                json!({"latency_us": {"p50": 500}, "figures": {"one fsync, us": 7}}),
+            ),
+        ];
+        let text = text(&reports.map(|(workload, report)| Turn {
+            round: 1,
+            workload,
+            system: System::Ours,
+            report,
+        }));
+        let text = Vec::from_iter(text.split_whitespace()).join(" ");
+        let expected = "ours / client 2.50 (2.50 to 2.50) ours - client 300 (300 to 300) \
+                        gateway-lone: one fsync, us ours 7.00 (7.00 to 7.00)";
+        assert!(text.ends_with(expected), "{text}");
     }
 
     #[test]
