@@ -1,4 +1,4 @@
-//! Paths and method names of release `cee339a` that have changed since.
+//! Paths and method names of earlier releases that have changed since.
 //!
 //! They keep released programs compiling and are hidden from the documentation. Code in this workspace uses the new
 //! names. Each `in_*` module is re-exported by the module that it is named after.
@@ -232,6 +232,16 @@ pub(crate) mod in_root {
 
     pub mod youngest {
         pub use crate::queue::drop_oldest::DropOldestQueue as Youngest;
+    }
+}
+
+pub(crate) mod in_http {
+    pub mod shared {
+        pub use crate::api::http::{Params, node_document};
+        pub use crate::server::{
+            BodyFormat, Digest, Listener, MemoryReservation, NO_ROUTE, NOT_FOUND, Number, Problem, ProblemType,
+            TOO_LARGE, WRONG_MEDIA_TYPE, WRONG_METHOD, body_format, read_body,
+        };
     }
 }
 

@@ -16,6 +16,7 @@
 //! | [`start`] | Startup: checks the node directory, runs state sync if needed, and spawns the threads |
 //! | `witness` | A separate server that follows the certified headers and cosigns them |
 //! | [`api`] | The QUIC client service, the HTTP API, and the admin server for health checks and metrics |
+//! | `server` | What every daemon needs to serve HTTP: listener, TLS, quotas, metrics and shutdown |
 //! | [`event_loop`], [`sync`], [`backup`] | Running the replica; state sync and backfill; online backups and restore |
 //! | [`storage`] | The disk threads: log writer, executor, scrubber, pruner and free-space monitor |
 //! | `archive` | Copying blocks to the archive, checking them before pruning, and reading them back |
@@ -139,6 +140,8 @@ mod priority;
 pub mod protocol;
 mod queue;
 pub mod replica;
+#[doc(hidden)]
+pub mod server;
 pub mod start;
 pub mod storage;
 pub mod sync;

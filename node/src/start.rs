@@ -30,7 +30,6 @@ use self::rollback_check::LoadedWatermark;
 use crate::api::admin::AdminServer;
 use crate::api::admin::health::Health;
 use crate::api::admin::systemd::SystemdNotifier;
-use crate::api::http;
 use crate::api::http::HttpError;
 use crate::clock::{MonotonicClock, SystemEntropy};
 #[doc(hidden)]
@@ -42,6 +41,7 @@ use crate::config::{
 use crate::inbox::ExitReason;
 use crate::membership::deny::DenyList;
 use crate::network::NetworkError;
+use crate::server::tls::load_tls_acceptor;
 use crate::start::reload::SharedCredentials;
 use crate::storage::watermark::WatermarkError;
 use crate::telemetry::logging::LogFilter;
@@ -213,7 +213,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
         config.operations.listen.and(config.operations.tls.as_ref()),
     ];
     for tls in tls_settings.into_iter().flatten() {
-        http::load_tls_acceptor(dir, tls)?;
+        load_tls_acceptor(dir, tls)?;
     }
     let key_path = dir.join(KEY_FILE);
     let key = key_file::read(&key_path, passphrase)?;

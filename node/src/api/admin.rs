@@ -8,7 +8,7 @@
 //! | `GET /metrics` | The metrics in [`metrics::CATALOGUE`], as OpenMetrics text |
 //! | `GET`, `PUT /log` | The log filter. Changing it requires a token or a local connection |
 //!
-//! The server is not on the path of a transaction. It reuses the listener, tokens and error format of [`http`].
+//! The server is not on the path of a transaction. It has the same listener, tokens and error format as [`http`].
 
 pub mod archive_peer;
 pub mod health;
@@ -34,11 +34,11 @@ use tokio::sync::watch;
 use self::health::{FailedCheck, Health};
 use crate::api::http;
 use crate::api::http::auth::AccessControl;
-use crate::api::http::credentials::Credentials;
-use crate::api::http::problem::{INTERNAL, Problem, ProblemType};
-use crate::api::http::rate_limit::{ClientAddr, ClientLimits};
-use crate::api::http::{HttpError, body, listener};
 use crate::config::{AdminConfig, Proxy};
+use crate::server::credentials::Credentials;
+use crate::server::problem::{INTERNAL, Problem, ProblemType};
+use crate::server::rate_limit::{ClientAddr, ClientLimits};
+use crate::server::{HttpError, body, listener};
 use crate::telemetry::logging::{LogFilter, MAX_FILTER_BYTES};
 
 /// Maximum number of concurrent connections. One client address may use half of them.
@@ -97,7 +97,7 @@ impl AdminServer {
             return Ok(None);
         };
         let credentials = credentials.map_or_else(|| Credentials::load(dir, &settings), Ok)?;
-        let (address, listener) = http::bind_listener(settings.listen)?;
+        let (address, listener) = listener::bind_listener(settings.listen)?;
         let state = AdminState {
             health,
             logs,

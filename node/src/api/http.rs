@@ -14,52 +14,42 @@
 mod asset_records;
 pub(crate) mod auth;
 mod block_cache;
-pub(crate) mod body;
 mod certificate;
-pub(crate) mod credentials;
 mod cursor;
 mod event_filter;
 mod explanation;
 mod freshness;
 mod hash_index;
 mod instruction;
-mod json;
 mod link_state;
-pub(crate) mod listener;
 mod memberships;
 mod names;
 mod openapi;
 mod operation;
 mod params;
 mod policies;
-pub(crate) mod problem;
-pub(crate) mod rate_limit;
 pub mod routes;
 mod rule_lists;
-#[doc(hidden)]
-pub mod shared;
 mod stall;
 mod step;
 mod subscriptions;
-mod tls;
 pub mod view;
 
 use std::net::SocketAddr;
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::Router;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method, Uri, header};
 use axum::middleware::from_fn_with_state;
 use axum::routing::{get, post};
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::SecretKey;
-use rustix::process::Resource;
-use socket2::SockRef;
-use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
@@ -67,20 +57,27 @@ use tower_http::cors::{AllowOrigin, CorsLayer};
 
 use self::auth::AccessControl;
 use self::block_cache::BlockCache;
-use self::credentials::Credentials;
 use self::hash_index::BlockHashIndex;
 pub use self::instruction::instructions_json;
+#[doc(hidden)]
+pub use self::openapi::document as node_document;
 pub use self::operation::{operations_json, outlines_json};
-use self::problem::{Problem, WRONG_METHOD};
-use self::rate_limit::ClientLimits;
+#[doc(hidden)]
+pub use self::params::Params;
 use self::routes::network::PeerStatusCache;
 use self::rule_lists::RuleListCache;
 use self::subscriptions::Subscriptions;
-pub(crate) use self::tls::load_tls_acceptor;
 use crate::api::service::ClientService;
 use crate::archive::MAX_WAITING_READS;
+#[doc(hidden)]
+pub use crate::compat::in_http::*;
 use crate::config::Proxy;
 use crate::config::http::HttpSettings;
+pub use crate::server::HttpError;
+use crate::server::credentials::Credentials;
+use crate::server::listener::{self, bind_listener, connection_limit};
+use crate::server::problem::{Problem, WRONG_METHOD};
+use crate::server::rate_limit::{ClientAddr, ClientLimits, MemoryReservation};
 
 /// Worker threads of the HTTP runtime.
 const WORKER_THREADS: usize = 2;
@@ -88,41 +85,12 @@ const WORKER_THREADS: usize = 2;
 const MAX_BLOCKING_THREADS: usize = 16;
 /// The `nice` increment of the HTTP threads.
 const NICENESS: i32 = 5;
-/// The TCP listen backlog.
-const BACKLOG: u32 = 1024;
 /// How long a request waits for the certificate that its proof needs, and the polling interval. A certificate is
 /// normally complete and stored soon after its block.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
 const PROOF_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a browser may cache a CORS preflight response.
 const CORS_MAX_AGE: Duration = Duration::from_secs(600);
-
-/// Why an HTTP listener could not start.
-#[derive(Debug, thiserror::Error)]
-pub enum HttpError {
-    /// The listen address could not be bound.
-    #[error(
-        "cannot listen on TCP {address}: {source}; is another program using it? The addresses are set under \
-             [http] and [operations] in node.toml"
-    )]
-    Listen {
-        /// The configured listen address.
-        address: SocketAddr,
-        /// The error from the operating system.
-        source: std::io::Error,
-    },
-    /// The TLS certificate or key cannot be used.
-    #[error("{path}: {message}")]
-    Tls {
-        /// The path of the certificate or key file.
-        path: PathBuf,
-        /// What is wrong with the file.
-        message: String,
-    },
-    /// The runtime's threads could not be spawned.
-    #[error("the threads of the HTTP API could not be started: {0}")]
-    Threads(std::io::Error),
-}
 
 /// The identity of the node and its network, which the API needs in addition to the client service.
 pub struct HttpNodeInfo {
@@ -163,6 +131,15 @@ impl Deref for Api {
 
     fn deref(&self) -> &ApiState {
         &self.0
+    }
+}
+
+impl FromRequestParts<Api> for MemoryReservation {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
+        let client = ClientAddr::from_request_parts(parts, api).await?;
+        Ok(api.limits.new_reservation(client))
     }
 }
 
@@ -320,43 +297,9 @@ impl Drop for HttpServer {
     }
 }
 
-/// Caps the connection limit at half of the open-file limit. If the store cannot open a file, the node halts.
-fn connection_limit(configured: usize) -> usize {
-    let files = rustix::process::getrlimit(Resource::Nofile).current;
-    let half = files.map_or(configured, |files| usize::try_from(files / 2).unwrap_or(configured));
-    if half < configured {
-        tracing::warn!(
-            wanted = configured,
-            most = half,
-            "http.max_connections exceeds half of the limit of open files; using that half instead"
-        );
-    }
-    configured.min(half)
-}
-
 fn lower_thread_priority() {
     // Best effort: if this fails, the thread keeps its normal priority.
     let _niceness = rustix::process::nice(NICENESS);
-}
-
-/// Binds a TCP listener. Also returns the bound address, which differs from `address` if its port is 0.
-pub(crate) fn bind_listener(address: SocketAddr) -> Result<(SocketAddr, TcpListener), HttpError> {
-    let bind = || {
-        let socket = if address.is_ipv4() {
-            TcpSocket::new_v4()
-        } else {
-            TcpSocket::new_v6()
-        }?;
-        if address.is_ipv6() {
-            // `[::]` also accepts IPv4, whatever the system's default is.
-            SockRef::from(&socket).set_only_v6(false)?;
-        }
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        let listener = socket.listen(BACKLOG)?;
-        Ok((listener.local_addr()?, listener))
-    };
-    bind().map_err(|source| HttpError::Listen { address, source })
 }
 
 fn router(settings: &HttpSettings, api: &Api) -> Router {

@@ -23,7 +23,7 @@ use tokio::time::{Interval, timeout};
 
 use super::cosigner::Call;
 use super::slots::Slots;
-use crate::api::http::rate_limit::ClientAddr;
+use crate::server::rate_limit::ClientAddr;
 
 const MAX_HANDSHAKES: usize = 256;
 const MAX_PUBLIC_CONNECTIONS: usize = 256;

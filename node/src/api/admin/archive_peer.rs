@@ -18,11 +18,11 @@ use tokio::sync::watch;
 
 use super::metrics::CONTENT_TYPE;
 use super::{MAX_CONNECTIONS, MAX_REQUESTS_PER_SECOND, health_response};
-use crate::api::http::credentials::Credentials;
-use crate::api::http::rate_limit::ClientLimits;
-use crate::api::http::{self, HttpError, listener};
 use crate::config::Proxy;
 use crate::config::http::HttpSettings;
+use crate::server::credentials::Credentials;
+use crate::server::rate_limit::ClientLimits;
+use crate::server::{HttpError, listener};
 
 /// A metric of an archive peer. It is a counter if its name ends in `_total`, and otherwise a gauge.
 #[derive(Debug)]
@@ -119,7 +119,7 @@ impl PeerAdminServer {
         let router = Router::new()
             .route("/livez", get(async || health_response("alive", Ok(()), &[])))
             .route("/metrics", get(move || std::future::ready(metrics())));
-        let (address, listener) = http::bind_listener(listen)?;
+        let (address, listener) = listener::bind_listener(listen)?;
         let context = listener::ListenerContext {
             credentials: Credentials::load(Path::new(""), &HttpSettings::local(0))?,
             proxy: Proxy::default(),

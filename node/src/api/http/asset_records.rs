@@ -16,11 +16,11 @@ use utoipa::ToSchema;
 
 use super::Api;
 use super::cursor::PageCursor;
-use super::json::{Decimal, Number, TransactionPosition};
 use super::params::Params;
 use super::policies::{Records, decode_record};
-use super::problem::{INTERNAL, NOT_FOUND, Problem};
 use super::routes::state::{not_executed, unexpected_response};
+use crate::server::json::{Decimal, Number, TransactionPosition};
+use crate::server::problem::{INTERNAL, NOT_FOUND, Problem};
 
 /// An asset and how much of it is in circulation.
 #[derive(Debug, Serialize, ToSchema)]

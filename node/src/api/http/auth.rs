@@ -19,11 +19,11 @@ use quipu_crypto::random;
 use ring::digest::{SHA256, digest};
 
 use super::Api;
-use super::credentials::{AccessGrant, Credentials};
-use super::problem::{FOREIGN_ORIGIN, INTERNAL, Problem, UNAUTHORISED, WRONG_HOST};
-use super::rate_limit::ClientAddr;
 use super::routes::explorer;
 use crate::config::http::HttpSettings;
+use crate::server::credentials::{AccessGrant, Credentials};
+use crate::server::problem::{FOREIGN_ORIGIN, INTERNAL, Problem, UNAUTHORISED, WRONG_HOST};
+use crate::server::rate_limit::ClientAddr;
 
 /// The name of the session cookie.
 pub(super) const SESSION_COOKIE: &str = "quipu_session";

@@ -23,13 +23,13 @@ use utoipa::ToSchema;
 
 use super::explanation::{self, DetailView, Explanation};
 use super::instruction::{InstructionView, instruction_views};
-use super::json::{Digest, Number, Text};
 use super::memberships::MembershipCache;
 use super::operation::{self, KeyView, OperationView};
-use super::problem::Problem;
 use super::rule_lists::RuleListView;
 use super::step::StepView;
 use crate::api::service::ClientService;
+use crate::server::json::{Digest, Number, Text};
+use crate::server::problem::Problem;
 
 /// Capacity of the cache. Most requests are for the newest few blocks.
 const CACHED_BLOCKS: usize = 16;

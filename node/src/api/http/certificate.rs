@@ -9,7 +9,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Api;
-use super::json::Number;
+use crate::server::json::Number;
 
 /// A commit certificate. It covers its own block and, through the hash chain, every earlier one.
 #[derive(Debug, Serialize, ToSchema)]

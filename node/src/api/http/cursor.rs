@@ -8,7 +8,7 @@ use quipu_crypto::id::Height;
 
 use super::Api;
 use super::params::Params;
-use super::problem::Problem;
+use crate::server::problem::Problem;
 
 /// The parameters `after` and `at` of a request. `after` is `POSITION` or `POSITION-HEIGHT`.
 pub(super) struct PageCursor<P> {

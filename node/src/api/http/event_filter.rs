@@ -10,8 +10,8 @@ use quipu_ledger::transaction::SignedTransaction;
 use super::block_cache::{CachedBlock, Status};
 use super::instruction::NamedAccounts;
 use super::params::{Params, namespace};
-use super::problem::{NOT_FOUND, Problem};
 use super::{Api, names};
+use crate::server::problem::{NOT_FOUND, Problem};
 
 /// Selects transactions for a subscriber. The default matches all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use quipu_crypto::id::{TimeMs, TransactionId};
 
 use super::Api;
 use super::params::Params;
-use super::problem::{NOT_CERTIFIED, Problem};
+use crate::server::problem::{NOT_CERTIFIED, Problem};
 
 /// How long a request waits for a fresh certified block. The leader adds at most one such block a second.
 const FRESH_BLOCK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use super::json::{Decimal, Number};
+use crate::server::json::{Decimal, Number};
 
 /// An instruction of a transaction. It took effect only if the transaction was applied.
 #[derive(Clone, Debug, Serialize, ToSchema)]

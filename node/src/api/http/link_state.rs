@@ -10,8 +10,8 @@ use quipu_ledger::store::{ReadView, StoreError};
 
 use super::Api;
 use super::params::Params;
-use super::problem::{INTERNAL, Problem};
 use crate::api::service::LinkRecords;
+use crate::server::problem::{INTERNAL, Problem};
 
 /// A page ends once its stored values have this many bytes.
 pub(super) const MAX_PAGE_BYTES: usize = MAX_RESPONSE_BYTES / 2;

@@ -4,7 +4,7 @@ use quipu_ledger::asset::Account;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::policy::{Name, Owner};
 
-use super::problem::Problem;
+use crate::server::problem::Problem;
 
 /// Parses the name of an asset, or the id of an instruction. `label` names it in error messages.
 pub(super) fn name(bytes: &[u8], label: &str) -> Result<Name, Problem> {

@@ -11,11 +11,11 @@ use utoipa::openapi::security::{ApiKey, ApiKeyValue, HttpAuthScheme, HttpBuilder
 use utoipa::openapi::{ContentBuilder, OpenApi as Document, Ref, RefOr, ResponseBuilder};
 use utoipa::{Modify, OpenApi};
 
-use super::problem::Problem;
 use super::routes::{
     accounts, assets, blocks, events, governance, history, instructions, intents, links, login, network, owners,
     rule_trial, rules, search, shards, state, statement, transactions,
 };
+use crate::server::problem::Problem;
 
 /// Error responses of every route.
 const COMMON_ERRORS: [(&str, &str); 6] = [

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use super::json::{Text, TransactionPosition};
+use crate::server::json::{Text, TransactionPosition};
 
 /// Maximum number of operations that a history entry lists.
 const MAX_OUTLINES: usize = 20;

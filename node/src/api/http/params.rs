@@ -15,7 +15,7 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Name;
 
 use super::names;
-use super::problem::Problem;
+use crate::server::problem::Problem;
 
 /// The page size if the request has no `limit`.
 const DEFAULT_PAGE_SIZE: u32 = 100;

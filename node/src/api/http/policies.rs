@@ -13,9 +13,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Api;
-use super::problem::{INTERNAL, NOT_FOUND, Problem, WRONG_POLICY};
 use super::routes::state::{not_executed, unexpected_response};
 use crate::api::service::LinkRecords;
+use crate::server::problem::{INTERNAL, NOT_FOUND, Problem, WRONG_POLICY};
 
 /// The records of policies as they were after the block at `height`.
 pub(super) struct Records<'a> {

@@ -16,10 +16,10 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::Api;
-use super::json::Text;
 use super::policies::Records;
-use super::problem::{INTERNAL, Problem};
 use crate::api::service::value_before;
+use crate::server::json::Text;
+use crate::server::problem::{INTERNAL, Problem};
 
 /// A compiled list, and the transaction that set it.
 type Versioned = (Arc<CompiledRules>, Version);

@@ -6,7 +6,7 @@ use quipu_ledger::step::Step;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::json::Digest;
+use crate::server::json::Digest;
 
 /// What a step asks for. It has taken effect only if its transaction was applied.
 #[derive(Clone, Debug, Serialize, ToSchema)]

@@ -5,9 +5,9 @@
 
 pub use super::asset_records::AccountView;
 pub use super::block_cache::{BlockSummary, TransactionResult};
-pub use super::json::Text;
 pub use super::routes::history::{OriginView, VersionView};
 pub use super::routes::network::{MemberView, StatusView};
 pub use super::routes::state::EntryView;
 pub use super::routes::statement::PostingView;
 pub use super::rule_lists::RuleView;
+pub use crate::server::json::Text;

@@ -5,9 +5,12 @@
 
 use tracing_subscriber::filter::LevelFilter;
 
-/// The former and the current path of each module that logs and has moved.
+/// The former and the current path of each module that logs and has moved. A module has a row for each of its
+/// former paths.
 #[rustfmt::skip]
 const MOVED: &[(&str, &str)] = &[
+    ("quipu_node::api::http::listener", "quipu_node::server::listener"),
+    ("quipu_node::api::http::tls", "quipu_node::server::tls"),
     ("quipu_node::behind", "quipu_node::sync::lag_monitor"),
     ("quipu_node::checkers", "quipu_node::validation::signature_pool"),
     ("quipu_node::client::known", "quipu_client::client::known_network"),
@@ -20,8 +23,8 @@ const MOVED: &[(&str, &str)] = &[
     ("quipu_node::executor", "quipu_node::storage::executor"),
     ("quipu_node::history", "quipu_node::sync::backfill"),
     ("quipu_node::http", "quipu_node::api::http"),
-    ("quipu_node::http::listener", "quipu_node::api::http::listener"),
-    ("quipu_node::http::tls", "quipu_node::api::http::tls"),
+    ("quipu_node::http::listener", "quipu_node::server::listener"),
+    ("quipu_node::http::tls", "quipu_node::server::tls"),
     ("quipu_node::images", "quipu_node::sync::snapshot_server"),
     ("quipu_node::inspect_peers", "quipu_node::event_loop::peer_inbound"),
     ("quipu_node::log_writer", "quipu_node::storage::log_writer"),
@@ -48,13 +51,15 @@ const MOVED: &[(&str, &str)] = &[
     ("quipu_node::suppliers::outside", "quipu_node::sync::environment"),
 ];
 
-/// Returns `filter` with a further directive for each moved module, which sets the level that the module gets by either
+/// Returns `filter` with a further directive for each moved module, which sets the level that the module gets by any
 /// of its paths. As in `EnvFilter`, a directive applies to every target that starts with its own, and the longest wins.
 pub(super) fn with_current_paths(filter: &str) -> String {
     let directives: Vec<(&str, String)> = filter.split(',').filter_map(split_directive).collect();
     let mut translated = filter.to_owned();
-    for (former, current) in MOVED {
-        let applies = |(target, _): &&(&str, String)| former.starts_with(target) || current.starts_with(target);
+    for (_, current) in MOVED {
+        let rows = MOVED.iter().filter(|(_, path)| path == current);
+        let paths = Vec::from_iter(rows.map(|(former, _)| former).chain([current]));
+        let applies = |(target, _): &&(&str, String)| paths.iter().any(|path| path.starts_with(target));
         let (spans, levels): (Vec<_>, Vec<_>) = directives
             .iter()
             .filter(applies)
@@ -94,7 +99,7 @@ mod tests {
         let subscriber = tracing_subscriber::registry().with(parse_filter(filter).unwrap());
         tracing::subscriber::with_default(subscriber, || {
             [
-                enabled!(target: "quipu_node::api::http::listener", Level::DEBUG),
+                enabled!(target: "quipu_node::server::listener", Level::DEBUG),
                 enabled!(target: "quipu_node::event_loop", Level::DEBUG),
                 enabled!(target: "quipu_client::client::known_network", Level::DEBUG),
             ]
@@ -119,6 +124,7 @@ mod tests {
             ),
             // Current paths, alone and against former ones.
             ("info,quipu_node::api=debug", [true, false, false]),
+            ("info,quipu_node::server=debug", [true, false, false]),
             ("quipu_node=debug,quipu_client=warn", [true, true, false]),
         ] {
             assert_eq!(debug_lines(filter), expected, "{filter}");

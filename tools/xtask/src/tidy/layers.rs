@@ -30,6 +30,7 @@ const LAYERS: &[Layers] = &[
             "start",
             "witness",
             "api",
+            "server",
             "event_loop sync backup",
             "storage",
             "archive",

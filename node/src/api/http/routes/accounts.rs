@@ -8,12 +8,12 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::asset_records::{AccountView, AssetNamespace, ListQuery, account_key, key_prefix};
-use crate::api::http::json::{Decimal, Digest, Number, TransactionPosition};
 use crate::api::http::params::Params;
 use crate::api::http::policies::decode_record;
-use crate::api::http::problem::{NOT_FOUND, Problem};
-use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::{Api, names};
+use crate::server::json::{Decimal, Digest, Number, TransactionPosition};
+use crate::server::problem::{NOT_FOUND, Problem};
+use crate::server::rate_limit::MemoryReservation;
 
 /// A page of accounts.
 #[derive(Debug, Serialize, ToSchema)]

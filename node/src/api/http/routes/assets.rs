@@ -8,12 +8,12 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::asset_records::{AccountView, AssetNamespace, AssetView, ListQuery, key_prefix};
-use crate::api::http::json::Number;
 use crate::api::http::params::Params;
 use crate::api::http::policies::{Records, decode_record};
-use crate::api::http::problem::Problem;
-use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::{Api, names};
+use crate::server::json::Number;
+use crate::server::problem::Problem;
+use crate::server::rate_limit::MemoryReservation;
 
 /// A page of assets.
 #[derive(Debug, Serialize, ToSchema)]

@@ -25,13 +25,13 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::api::http::Api;
 use crate::api::http::block_cache::CachedBlock;
-use crate::api::http::credentials::AccessGrant;
 use crate::api::http::event_filter::EventFilter;
-use crate::api::http::json::{Number, parse_version};
 use crate::api::http::params::Params;
-use crate::api::http::problem::Problem;
-use crate::api::http::rate_limit::{ClientAddr, SMALL_BODY_BYTES};
 use crate::api::http::subscriptions::Subscription;
+use crate::server::credentials::AccessGrant;
+use crate::server::json::{Number, parse_version};
+use crate::server::problem::Problem;
+use crate::server::rate_limit::{ClientAddr, SMALL_BODY_BYTES};
 
 /// Interval of the heartbeat on a quiet stream. It is well below the read timeouts of proxies (nginx: 60 s).
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);

@@ -7,7 +7,7 @@ use axum::extract::Request;
 use axum::http::{Method, header};
 use axum::response::{IntoResponse as _, Response};
 
-use crate::api::http::problem::{NO_ROUTE, Problem, WRONG_METHOD};
+use crate::server::problem::{NO_ROUTE, Problem, WRONG_METHOD};
 
 /// Names and bytes of the files in `node/explorer`, as `build.rs` lists them.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/explorer.rs"));

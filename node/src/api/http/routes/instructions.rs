@@ -14,11 +14,11 @@ use super::state::unexpected_response;
 use crate::api::http::asset_records::AssetNamespace;
 use crate::api::http::explanation::later_issuer;
 use crate::api::http::instruction::InstructionContent;
-use crate::api::http::json::{Decimal, Digest, Number, Text, TransactionPosition};
 use crate::api::http::params::Params;
-use crate::api::http::problem::{NOT_FOUND, Problem};
-use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::{Api, names};
+use crate::server::json::{Decimal, Digest, Number, Text, TransactionPosition};
+use crate::server::problem::{NOT_FOUND, Problem};
+use crate::server::rate_limit::MemoryReservation;
 
 /// An instruction that was applied.
 #[derive(Debug, Serialize, ToSchema)]

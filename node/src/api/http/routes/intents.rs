@@ -18,14 +18,14 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::instruction::{InstructionView, instruction_views};
-use crate::api::http::json::{Digest, Number, Text, TransactionPosition};
 use crate::api::http::link_state::{LinkState, RecordQuery};
 use crate::api::http::operation::OperationView;
 use crate::api::http::params::Params;
-use crate::api::http::problem::{NOT_FOUND, Problem};
-use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::rule_lists::{RuleMessages, RuleRefusalView};
 use crate::api::http::{Api, explanation};
+use crate::server::json::{Digest, Number, Text, TransactionPosition};
+use crate::server::problem::{NOT_FOUND, Problem};
+use crate::server::rate_limit::MemoryReservation;
 
 /// A page of the intents that are in doubt.
 #[derive(Debug, Serialize, ToSchema)]

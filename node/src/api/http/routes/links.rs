@@ -7,11 +7,11 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::Api;
-use crate::api::http::json::{Digest, Number};
 use crate::api::http::link_state::{LinkState, RecordQuery};
 use crate::api::http::params::Params;
-use crate::api::http::problem::{INTERNAL, Problem};
-use crate::api::http::rate_limit::MemoryReservation;
+use crate::server::json::{Digest, Number};
+use crate::server::problem::{INTERNAL, Problem};
+use crate::server::rate_limit::MemoryReservation;
 
 /// A page of links.
 #[derive(Debug, Serialize, ToSchema)]

@@ -7,11 +7,11 @@ use axum::response::{IntoResponse as _, Response};
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use crate::api::http::body::BodyFormat;
+use crate::api::http::Api;
 use crate::api::http::params::Params;
-use crate::api::http::problem::{Problem, WRONG_MEDIA_TYPE};
-use crate::api::http::rate_limit::MemoryReservation;
-use crate::api::http::{Api, body};
+use crate::server::body::{self, BodyFormat};
+use crate::server::problem::{Problem, WRONG_MEDIA_TYPE};
+use crate::server::rate_limit::MemoryReservation;
 
 /// Maximum size of a login body, in bytes.
 const MAX_BODY_BYTES: usize = 4096;

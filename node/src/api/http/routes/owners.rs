@@ -7,10 +7,10 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::Api;
-use crate::api::http::json::{Digest, Number, Text, TransactionPosition};
 use crate::api::http::params::Params;
-use crate::api::http::problem::{NOT_FOUND, Problem};
-use crate::api::http::rate_limit::MemoryReservation;
+use crate::server::json::{Digest, Number, Text, TransactionPosition};
+use crate::server::problem::{NOT_FOUND, Problem};
+use crate::server::rate_limit::MemoryReservation;
 
 /// The owner of a key.
 #[derive(Debug, Serialize, ToSchema)]

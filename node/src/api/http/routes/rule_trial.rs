@@ -21,16 +21,16 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::api::http::body::BodyFormat;
-use crate::api::http::json::{Number, Text};
+use crate::api::http::Api;
 use crate::api::http::operation::OperationKind;
 use crate::api::http::params::{self, Params};
 use crate::api::http::policies::Records;
-use crate::api::http::problem::{Problem, READ_ON_OTHER_SHARD, TOO_LARGE, WRONG_MEDIA_TYPE};
-use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::rule_lists::RuleRefusalView;
-use crate::api::http::{Api, body};
 use crate::api::service::{check_served, value_before};
+use crate::server::body::{self, BodyFormat};
+use crate::server::json::{Number, Text};
+use crate::server::problem::{Problem, READ_ON_OTHER_SHARD, TOO_LARGE, WRONG_MEDIA_TYPE};
+use crate::server::rate_limit::MemoryReservation;
 
 pub(in crate::api::http) const MAX_CONCURRENT_TRIALS: usize = 2;
 /// How long a request waits for its turn before the node answers *busy*.

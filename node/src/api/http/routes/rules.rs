@@ -6,11 +6,11 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::Api;
-use crate::api::http::json::{Number, TransactionPosition};
 use crate::api::http::params::Params;
-use crate::api::http::problem::Problem;
-use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::rule_lists::RuleView;
+use crate::server::json::{Number, TransactionPosition};
+use crate::server::problem::Problem;
+use crate::server::rate_limit::MemoryReservation;
 
 /// The rules of a namespace at one height.
 #[derive(Debug, Serialize, ToSchema)]

@@ -12,10 +12,10 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::Api;
-use crate::api::http::json::Digest;
 use crate::api::http::params::Params;
-use crate::api::http::problem::Problem;
-use crate::api::http::rate_limit::MemoryReservation;
+use crate::server::json::Digest;
+use crate::server::problem::Problem;
+use crate::server::rate_limit::MemoryReservation;
 
 /// The length of a prefix, in hex digits.
 const PREFIX_DIGITS: RangeInclusive<usize> = 4..=64;

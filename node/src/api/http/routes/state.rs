@@ -16,12 +16,12 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::cursor::PageCursor;
-use crate::api::http::json::{Digest, Number, Text, TransactionPosition};
 use crate::api::http::params::Params;
 use crate::api::http::policies::{is_upgraded, policy_of};
-use crate::api::http::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
-use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::{Api, freshness};
+use crate::server::json::{Digest, Number, Text, TransactionPosition};
+use crate::server::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
+use crate::server::rate_limit::MemoryReservation;
 
 /// A key of the world state with its value.
 #[derive(Debug, Serialize, ToSchema)]

@@ -10,11 +10,11 @@ use utoipa::ToSchema;
 
 use crate::api::http::asset_records::AssetNamespace;
 use crate::api::http::cursor::PageCursor;
-use crate::api::http::json::{Decimal, Digest, Number, Text, TransactionPosition, format_version, parse_version};
 use crate::api::http::params::Params;
-use crate::api::http::problem::{NOT_FOUND, Problem};
-use crate::api::http::rate_limit::MemoryReservation;
 use crate::api::http::{Api, names};
+use crate::server::json::{Decimal, Digest, Number, Text, TransactionPosition, format_version, parse_version};
+use crate::server::problem::{NOT_FOUND, Problem};
+use crate::server::rate_limit::MemoryReservation;
 
 /// The effect of one instruction on an account.
 #[derive(Debug, Serialize, ToSchema)]

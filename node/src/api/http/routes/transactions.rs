@@ -21,16 +21,16 @@ use tokio::time::{Instant, timeout_at};
 use utoipa::ToSchema;
 
 use crate::api::http::block_cache::{Transaction, TransactionResult};
-use crate::api::http::body::BodyFormat;
 use crate::api::http::explanation::{self, Explanation};
-use crate::api::http::json::Digest;
 use crate::api::http::params::Params;
 use crate::api::http::policies::is_upgraded;
-use crate::api::http::problem::{NODES_NOT_READY, NOT_CERTIFIED, NOT_FOUND, Problem};
-use crate::api::http::rate_limit::{ClientAddr, MemoryReservation};
-use crate::api::http::{Api, body, freshness};
+use crate::api::http::{Api, freshness};
 use crate::mempool::admission;
 use crate::protocol::responder::Responder;
+use crate::server::body::{self, BodyFormat};
+use crate::server::json::Digest;
+use crate::server::problem::{NODES_NOT_READY, NOT_CERTIFIED, NOT_FOUND, Problem};
+use crate::server::rate_limit::{ClientAddr, MemoryReservation};
 
 /// The largest and the default value of the `timeout` parameter.
 const MAX_WAIT: Duration = Duration::from_secs(30);

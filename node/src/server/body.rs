@@ -89,6 +89,6 @@ pub(crate) async fn read_with(
 }
 
 /// Parses a JSON body.
-pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
+pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     serde_json::from_slice(bytes).map_err(|error| Problem::invalid(format!("invalid JSON body: {error}")))
 }

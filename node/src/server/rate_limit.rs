@@ -21,7 +21,6 @@ use parking_lot::Mutex;
 use quipu_client::protocol::Unavailable;
 use serde::Serialize;
 
-use super::Api;
 use super::problem::{self, Problem};
 use crate::queue::fair::{Capacity as Limit, Quotas};
 
@@ -31,7 +30,7 @@ const MEMORY_LIMIT: Limit = Limit {
     bytes: 128 * 1024 * 1024,
 };
 /// Bodies up to this many bytes do not count against the memory quota.
-pub(super) const SMALL_BODY_BYTES: usize = 16 * 1024;
+pub(crate) const SMALL_BODY_BYTES: usize = 16 * 1024;
 /// The burst allowance: an idle client may send this much time's worth of requests at once.
 const BURST: Duration = Duration::from_secs(2);
 /// When the rate limiter tracks this many clients, it evicts the idle ones.
@@ -75,7 +74,7 @@ struct RequestRateLimiter {
 }
 
 /// One connection, counted against a client's quota until it is dropped.
-pub(super) struct ConnectionPermit {
+pub(crate) struct ConnectionPermit {
     limits: Arc<ClientLimits>,
     client: ClientAddr,
 }
@@ -118,7 +117,7 @@ impl ClientLimits {
     }
 
     /// Counts a new connection, or returns `None` if the client's quota is exhausted.
-    pub(super) fn acquire_connection(self: &Arc<Self>, client: ClientAddr) -> Option<ConnectionPermit> {
+    pub(crate) fn acquire_connection(self: &Arc<Self>, client: ClientAddr) -> Option<ConnectionPermit> {
         let mut quotas = self.connections.lock();
         quotas.has_room(&client, 0).then(|| {
             quotas.acquire(client, 0);
@@ -143,7 +142,7 @@ impl ClientLimits {
     }
 
     /// Reserves memory for one chunk of a streamed response, or returns `None` if the client's quota is exhausted.
-    pub(super) fn reserve_chunk(self: &Arc<Self>, client: ClientAddr, bytes: Vec<u8>) -> Option<Bytes> {
+    pub(crate) fn reserve_chunk(self: &Arc<Self>, client: ClientAddr, bytes: Vec<u8>) -> Option<Bytes> {
         let mut reservation = self.new_reservation(client);
         reservation.resize(bytes.len()).ok()?;
         Some(Bytes::from_owner(ReservedBody {
@@ -152,7 +151,7 @@ impl ClientLimits {
         }))
     }
 
-    pub(super) fn new_reservation(self: &Arc<Self>, client: ClientAddr) -> MemoryReservation {
+    pub(crate) fn new_reservation(self: &Arc<Self>, client: ClientAddr) -> MemoryReservation {
         MemoryReservation {
             limits: Arc::clone(self),
             client,
@@ -188,7 +187,7 @@ impl Drop for MemoryReservation {
 
 impl ConnectionPermit {
     /// Counts the connection against `client` from now on, unless that would exceed its quota.
-    pub(super) fn transfer(&mut self, client: ClientAddr) -> Result<(), Problem> {
+    pub(crate) fn transfer(&mut self, client: ClientAddr) -> Result<(), Problem> {
         if client != self.client {
             let mut quotas = self.limits.connections.lock();
             quotas.release(&self.client, 0);
@@ -212,15 +211,6 @@ impl ConnectionPermit {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.limits.connections.lock().release(&self.client, 0);
-    }
-}
-
-impl FromRequestParts<Api> for MemoryReservation {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
-        let client = ClientAddr::from_request_parts(parts, api).await?;
-        Ok(api.limits.new_reservation(client))
     }
 }
 

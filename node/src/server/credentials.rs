@@ -7,7 +7,8 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
-use super::{HttpError, load_tls_acceptor};
+use super::HttpError;
+use super::tls::load_tls_acceptor;
 use crate::config::http::{HttpSettings, Token};
 
 /// A listener's current certificate and tokens. Clones share them.
@@ -25,15 +26,15 @@ struct CredentialSet {
 
 /// A caller's permission to use the API. Logins and event streams hold one, and end when it is revoked.
 #[derive(Clone)]
-pub(super) struct AccessGrant(watch::Receiver<()>);
+pub(crate) struct AccessGrant(watch::Receiver<()>);
 
 impl AccessGrant {
-    pub(super) fn is_valid(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         self.0.has_changed().is_ok()
     }
 
     /// Resolves when the grant is revoked.
-    pub(super) async fn revoked(mut self) {
+    pub(crate) async fn revoked(mut self) {
         while self.0.changed().await.is_ok() {}
     }
 }
@@ -75,12 +76,12 @@ impl Credentials {
         current.anonymous.is_none() && current.tokens.is_empty()
     }
 
-    pub(super) fn tls(&self) -> Option<TlsAcceptor> {
+    pub(crate) fn tls(&self) -> Option<TlsAcceptor> {
         self.0.read().tls.clone()
     }
 
     /// A grant for any caller, if the listener requires no token.
-    pub(super) fn anonymous(&self) -> Option<AccessGrant> {
+    pub(crate) fn anonymous(&self) -> Option<AccessGrant> {
         self.0
             .read()
             .anonymous
@@ -89,7 +90,7 @@ impl Credentials {
     }
 
     /// The name of the token with this SHA-256, and a grant for its holder.
-    pub(super) fn find(&self, sha256: &[u8; 32]) -> Option<(String, AccessGrant)> {
+    pub(crate) fn find(&self, sha256: &[u8; 32]) -> Option<(String, AccessGrant)> {
         let current = self.0.read();
         let (token, sender) = current.tokens.iter().find(|(token, _)| token.sha256 == *sha256)?;
         Some((token.name.clone(), AccessGrant(sender.subscribe())))

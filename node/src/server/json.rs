@@ -22,7 +22,7 @@ pub struct Number(u64);
 /// An amount of an asset, as a decimal string with all of the asset's decimal places.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(value_type = String, pattern = r"^-?[0-9]+(\.[0-9]+)?$", example = "12.50")]
-pub(super) struct Decimal(String);
+pub(crate) struct Decimal(String);
 
 /// A hash, id or public key: 32 bytes as 64 hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ToSchema)]
@@ -46,16 +46,16 @@ pub enum Text {
 /// The position of a transaction in the chain. It is also the version of the values that the transaction wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Place)]
-pub(super) struct TransactionPosition {
+pub(crate) struct TransactionPosition {
     /// The height of the block.
-    pub(super) height: Number,
+    pub(crate) height: Number,
     /// The index of the transaction in the block.
-    pub(super) position: Number,
+    pub(crate) position: Number,
 }
 
 impl Decimal {
     /// Writes `units` of an asset's smallest unit.
-    pub(super) fn new(decimals: Decimals, units: i128) -> Self {
+    pub(crate) fn new(decimals: Decimals, units: i128) -> Self {
         Self(decimals.format(units))
     }
 }
@@ -171,12 +171,12 @@ impl From<Version> for TransactionPosition {
 }
 
 /// Formats a version as `HEIGHT.POSITION`, as in the `after` and `next` of a history.
-pub(super) fn format_version(version: Version) -> impl Display {
+pub(crate) fn format_version(version: Version) -> impl Display {
     format!("{}.{}", version.height, version.position)
 }
 
 /// Parses `HEIGHT.POSITION`.
-pub(super) fn parse_version(text: &[u8]) -> Option<Version> {
+pub(crate) fn parse_version(text: &[u8]) -> Option<Version> {
     let (height, position) = str::from_utf8(text).ok()?.split_once('.')?;
     Some(Version {
         height: height.parse().ok()?,

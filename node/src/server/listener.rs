@@ -6,12 +6,14 @@
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::http::Request;
+use axum::http::request::Parts;
 use axum::response::IntoResponse as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -19,9 +21,10 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use parking_lot::Mutex;
+use rustix::process::Resource;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -29,10 +32,15 @@ use tokio::time::timeout;
 use tokio_io_timeout::TimeoutStream;
 use tower::ServiceExt as _;
 
+use super::HttpError;
 use super::credentials::Credentials;
-use super::rate_limit::{ClientAddr, ClientLimits, ConnectionPermit};
+use super::rate_limit::{ClientAddr, ClientLimits, ConnectionPermit, MemoryReservation};
+use super::tls::load_tls_acceptor;
 use crate::config::Proxy;
+use crate::config::http::{HttpSettings, Tls};
 
+/// The TCP listen backlog.
+const BACKLOG: u32 = 1024;
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the head of a request may take, and how long an idle connection is kept.
@@ -59,13 +67,97 @@ pub(crate) struct ListenerContext {
     pub(crate) router: Router,
 }
 
+/// The node's listener for another router: its timeouts, TLS, and quotas of connections and memory for each address.
+pub struct Listener {
+    address: SocketAddr,
+    credentials: Credentials,
+    limits: Arc<ClientLimits>,
+}
+
+impl Listener {
+    /// Binds `address`, and also returns the socket for [`Self::serve`].
+    pub fn bind(address: SocketAddr, max_connections: usize) -> Result<(Self, TcpListener), HttpError> {
+        let (address, socket) = bind_listener(address)?;
+        let listener = Self {
+            address,
+            credentials: Credentials::load(Path::new(""), &HttpSettings::local(0))?,
+            limits: Arc::new(ClientLimits::new(connection_limit(max_connections), 0)),
+        };
+        Ok((listener, socket))
+    }
+
+    /// The bound address.
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Uses these files for new connections. After an error, nothing has changed.
+    pub fn load_tls(&self, tls: &Tls) -> Result<(), HttpError> {
+        self.credentials
+            .replace(Some(load_tls_acceptor(Path::new(""), tls)?), &[]);
+        Ok(())
+    }
+
+    /// An empty reservation from the quota of the request's client.
+    pub fn reserve(&self, request: &Parts) -> MemoryReservation {
+        let client = request.extensions.get().copied();
+        self.limits
+            .new_reservation(client.unwrap_or_else(|| self.address.ip().into()))
+    }
+
+    /// Serves until `stop` changes, and then waits up to `drain` for responses in progress.
+    pub async fn serve(&self, socket: TcpListener, router: Router, stop: watch::Receiver<bool>, drain: Duration) {
+        let context = ListenerContext {
+            credentials: self.credentials.clone(),
+            proxy: Proxy::default(),
+            limits: Arc::clone(&self.limits),
+            router,
+        };
+        serve_and_drain(socket, context, stop, drain).await;
+    }
+}
+
+/// Binds a TCP listener. Also returns the bound address, which differs from `address` if its port is 0.
+pub(crate) fn bind_listener(address: SocketAddr) -> Result<(SocketAddr, TcpListener), HttpError> {
+    let bind = || {
+        let socket = if address.is_ipv4() {
+            TcpSocket::new_v4()
+        } else {
+            TcpSocket::new_v6()
+        }?;
+        if address.is_ipv6() {
+            // `[::]` also accepts IPv4, whatever the system's default is.
+            SockRef::from(&socket).set_only_v6(false)?;
+        }
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        let listener = socket.listen(BACKLOG)?;
+        Ok((listener.local_addr()?, listener))
+    };
+    bind().map_err(|source| HttpError::Listen { address, source })
+}
+
+/// Caps the connection limit at half of the open-file limit. If the store cannot open a file, the node halts.
+pub(crate) fn connection_limit(configured: usize) -> usize {
+    let files = rustix::process::getrlimit(Resource::Nofile).current;
+    let half = files.map_or(configured, |files| usize::try_from(files / 2).unwrap_or(configured));
+    if half < configured {
+        tracing::warn!(
+            wanted = configured,
+            most = half,
+            "http.max_connections exceeds half of the limit of open files; using that half instead"
+        );
+    }
+    configured.min(half)
+}
+
 /// Accepts and serves connections until `stop` changes. Each connection holds a clone of `stop` until its task ends.
 pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, stop: watch::Receiver<bool>) {
     serve_and_drain(listener, context, stop, DRAIN_TIMEOUT).await;
 }
 
 /// Like [`serve`], but shutdown waits up to `drain` for responses in progress.
-pub(super) async fn serve_and_drain(
+async fn serve_and_drain(
     listener: TcpListener,
     context: ListenerContext,
     mut stop: watch::Receiver<bool>,
@@ -110,7 +202,7 @@ pub(super) async fn serve_and_drain(
 ///
 /// A runtime does not wait for a task that is in `block_in_place`, as a slow read of the store or the archive is. If
 /// the runtime were shut down first, that task would panic at its next use of a timer.
-pub(super) fn shut_down(runtime: Runtime, stop: watch::Sender<bool>) {
+pub(crate) fn shut_down(runtime: Runtime, stop: watch::Sender<bool>) {
     stop.send_replace(true);
     let handle = runtime.handle().clone();
     handle.spawn(async move {
@@ -197,7 +289,6 @@ mod tests {
     use quipu_testkit::wait_until;
 
     use super::*;
-    use crate::config::http::HttpSettings;
 
     #[test]
     fn a_request_that_blocks_beyond_the_shutdown_can_still_use_timers() {

@@ -46,26 +46,26 @@ pub type ProblemType = (&'static str, StatusCode, &'static str, &'static str);
 
 const SIGN_AGAIN_HINT: &str = "correct the transaction and sign it again";
 
-pub(super) const INVALID_REQUEST: ProblemType = (
+pub(crate) const INVALID_REQUEST: ProblemType = (
     "invalid_request",
     StatusCode::BAD_REQUEST,
     "The request is not valid",
     "see /openapi.json for the parameters and body of this route",
 );
-pub(super) const UNAUTHORISED: ProblemType = (
+pub(crate) const UNAUTHORISED: ProblemType = (
     "unauthorized",
     StatusCode::UNAUTHORIZED,
     "A valid token is required",
     "send `Authorization: Bearer TOKEN`, or log in through the explorer; tokens are set in the node's \
          configuration",
 );
-pub(super) const FOREIGN_ORIGIN: ProblemType = (
+pub(crate) const FOREIGN_ORIGIN: ProblemType = (
     "foreign_origin",
     StatusCode::FORBIDDEN,
     "The origin is not allowed",
     "if you trust the site, add it to `origins` in [http] of the node's configuration",
 );
-pub(super) const WRONG_HOST: ProblemType = (
+pub(crate) const WRONG_HOST: ProblemType = (
     "wrong_host",
     StatusCode::MISDIRECTED_REQUEST,
     "The host name is not allowed",
@@ -86,13 +86,13 @@ pub const NOT_FOUND: ProblemType = (
     "Not found",
     "check the request, try another height, or retry after the data is committed",
 );
-pub(super) const WRONG_POLICY: ProblemType = (
+pub(crate) const WRONG_POLICY: ProblemType = (
     "wrong_policy",
     StatusCode::NOT_FOUND,
     "The namespace does not have the required policy",
     "/v1/governance lists the namespaces that have a policy",
 );
-pub(super) const NOT_SHARDED: ProblemType = (
+pub(crate) const NOT_SHARDED: ProblemType = (
     "not_sharded",
     StatusCode::NOT_FOUND,
     "The namespace is not sharded",
@@ -123,7 +123,7 @@ pub(crate) const SLOW_REQUEST: ProblemType = (
     "The request did not arrive in time",
     "send the request again without pauses",
 );
-pub(super) const NOT_CERTIFIED: ProblemType = (
+pub(crate) const NOT_CERTIFIED: ProblemType = (
     "not_certified",
     StatusCode::CONFLICT,
     "Not certified yet",
@@ -143,13 +143,13 @@ pub const WRONG_MEDIA_TYPE: ProblemType = (
     "The content type is not supported",
     "see /openapi.json for the content types of this route",
 );
-pub(super) const TOO_MANY_REQUESTS: ProblemType = (
+pub(crate) const TOO_MANY_REQUESTS: ProblemType = (
     "too_many_requests",
     StatusCode::TOO_MANY_REQUESTS,
     "Too many requests from this address",
     "reduce the request rate, or raise `requests_per_second` in [http] of the node's configuration",
 );
-pub(super) const READ_ON_OTHER_SHARD: ProblemType = (
+pub(crate) const READ_ON_OTHER_SHARD: ProblemType = (
     "read_on_other_shard",
     StatusCode::UNPROCESSABLE_ENTITY,
     "A rule reads a key of another shard",
@@ -162,7 +162,7 @@ const MALFORMED: ProblemType = (
     "send the bytes exactly as they were signed; ledger/FORMAT.md specifies the format",
 );
 /// The empty code of this type, `NOT_ALLOWED` and `UNAVAILABLE` is filled in by `Problem::with_code`.
-pub(super) const NODES_NOT_READY: ProblemType = (
+pub(crate) const NODES_NOT_READY: ProblemType = (
     "nodes_not_ready",
     StatusCode::CONFLICT,
     "A node is not ready for the upgrade",

@@ -1,0 +1,47 @@
+//! What all Quipu daemons need to serve HTTP: a listener with TLS and quotas, request bodies, and error responses.
+//!
+//! The gateway and the daemons of the `quipu` command line also use this module. It is not a stable interface.
+
+pub(crate) mod body;
+pub(crate) mod credentials;
+pub(crate) mod json;
+pub(crate) mod listener;
+pub(crate) mod problem;
+pub(crate) mod rate_limit;
+pub(crate) mod tls;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+pub use self::body::{BodyFormat, body_format, read as read_body};
+pub use self::json::{Digest, Number};
+pub use self::listener::Listener;
+pub use self::problem::{NO_ROUTE, NOT_FOUND, Problem, ProblemType, TOO_LARGE, WRONG_MEDIA_TYPE, WRONG_METHOD};
+pub use self::rate_limit::MemoryReservation;
+
+/// Why an HTTP listener could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    /// The listen address could not be bound.
+    #[error(
+        "cannot listen on TCP {address}: {source}; is another program using it? The addresses are set under \
+             [http] and [operations] in node.toml"
+    )]
+    Listen {
+        /// The configured listen address.
+        address: SocketAddr,
+        /// The error from the operating system.
+        source: std::io::Error,
+    },
+    /// The TLS certificate or key cannot be used.
+    #[error("{path}: {message}")]
+    Tls {
+        /// The path of the certificate or key file.
+        path: PathBuf,
+        /// What is wrong with the file.
+        message: String,
+    },
+    /// The runtime's threads could not be spawned.
+    #[error("the threads of the HTTP API could not be started: {0}")]
+    Threads(std::io::Error),
+}
