@@ -15,9 +15,8 @@ use axum::response::Response;
 use axum::routing::{get, post, put};
 use futures_util::future::join_all;
 use quipu_crypto::id::NetworkId;
-use quipu_node::api::http::HttpError;
-use quipu_node::api::http::shared::{Listener, NO_ROUTE, Problem, WRONG_METHOD};
 use quipu_node::config::http::Tls;
+use quipu_node::server::{HttpError, Listener, NO_ROUTE, Problem, Shutdown, WRONG_METHOD};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -105,8 +104,8 @@ pub struct Server {
     gateway: Gateway,
     socket: TcpListener,
     stop: watch::Sender<bool>,
-    /// SIGTERM, SIGINT and SIGHUP.
-    signals: [Signal; 3],
+    shutdown: Shutdown,
+    hangups: Signal,
 }
 
 impl Server {
@@ -161,17 +160,12 @@ impl Server {
         for key in gateway.auth.keys() {
             gateway.open_key(&key, Instant::now()).await.map_err(StartError::Key)?;
         }
-        let handle = |kind| signal(kind).map_err(StartError::Signals);
-        let signals = [
-            handle(SignalKind::terminate())?,
-            handle(SignalKind::interrupt())?,
-            handle(SignalKind::hangup())?,
-        ];
         Ok(Self {
             gateway,
             socket,
             stop,
-            signals,
+            shutdown: Shutdown::listen().map_err(StartError::Signals)?,
+            hangups: signal(SignalKind::hangup()).map_err(StartError::Signals)?,
         })
     }
 
@@ -194,7 +188,7 @@ impl Server {
         let gateway = self.gateway;
         let serving = (gateway.listener).serve(self.socket, router(&gateway), self.stop.subscribe(), DRAIN_TIMEOUT);
         let ((), stopped_at) = tokio::join!(serving, async {
-            wait_for_stop(&gateway, self.signals).await;
+            self.shutdown.run_until(reload_tls_on(self.hangups, &gateway)).await;
             tracing::info!("the gateway is stopping");
             notify(NotifyState::Stopping);
             self.stop.send_replace(true);
@@ -211,14 +205,9 @@ impl Server {
     }
 }
 
-/// Reloads the TLS files at each SIGHUP, and returns at SIGTERM or SIGINT.
-async fn wait_for_stop(gateway: &Gateway, [mut terminate, mut interrupt, mut hangup]: [Signal; 3]) {
-    loop {
-        tokio::select! {
-            _ = terminate.recv() => return,
-            _ = interrupt.recv() => return,
-            _ = hangup.recv() => {}
-        }
+/// Reloads the TLS files at each SIGHUP. It does not return while the runtime is running.
+async fn reload_tls_on(mut hangups: Signal, gateway: &Gateway) {
+    while hangups.recv().await.is_some() {
         match gateway.settings.tls.as_ref().map(|tls| gateway.listener.load_tls(tls)) {
             Some(Ok(())) => tracing::info!("reloaded the TLS certificate"),
             Some(Err(error)) => tracing::error!(%error, "keeping the previous TLS certificate"),

@@ -1,6 +1,7 @@
 //! The signals of a running node: SIGTERM and SIGINT stop it, and SIGHUP reloads its settings.
 
 use anyhow::Context as _;
+use quipu_node::server::Shutdown;
 use quipu_node::start::reload::Reloader;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -34,12 +35,7 @@ pub(super) async fn reload_on(mut hangups: Signal, reloader: Reloader) {
 
 /// Resolves at the first SIGTERM or SIGINT.
 pub(super) fn shutdown_signal() -> anyhow::Result<impl Future<Output = ()>> {
-    let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
+    Ok(Shutdown::listen()
+        .context("cannot handle SIGTERM and SIGINT")?
+        .requested())
 }

@@ -10,6 +10,7 @@ use clap::Args;
 use quipu_client::protocol::OrderingEngine;
 use quipu_crypto::id::Slot;
 use quipu_node::config;
+use quipu_node::server::Shutdown;
 use quipu_ring::MAX_PEERS_PER_MEMBER;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -32,6 +33,8 @@ const CREATE_ATTEMPTS: usize = 4;
 const RESTART_WINDOW: Duration = Duration::from_secs(3);
 /// Delay before each such restart.
 const RESTART_DELAY: Duration = Duration::from_millis(100);
+/// How often a network in the foreground checks whether a node has exited.
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of nodes in a development network.
 const MAX_NODES: i64 = 16;
 
@@ -414,22 +417,17 @@ fn poll(
 
 /// Waits for SIGINT, SIGTERM or SIGHUP, and reports nodes that exit in the meantime.
 async fn wait_for_signal(mut children: Vec<SpawnedNode>, output: Output) -> Result<(), CliError> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut hangup = signal(SignalKind::hangup())?;
-    let mut ticker = tokio::time::interval(Duration::from_millis(500));
-    loop {
-        tokio::select! {
-            _ = interrupt.recv() => return Ok(()),
-            _ = terminate.recv() => return Ok(()),
-            _ = hangup.recv() => return Ok(()),
-            _ = ticker.tick() => children.retain_mut(|child| match child.exit_error() {
-                Some(error) => {
-                    output.note(&error.message);
-                    false
-                }
-                None => true,
-            }),
+    let (shutdown, mut hangup) = (Shutdown::listen()?, signal(SignalKind::hangup())?);
+    let report_exits = async {
+        while tokio::time::timeout(EXIT_CHECK_INTERVAL, hangup.recv()).await.is_err() {
+            children.retain_mut(|child| {
+                child
+                    .exit_error()
+                    .inspect(|error| output.note(&error.message))
+                    .is_none()
+            });
         }
-    }
+    };
+    shutdown.run_until(report_exits).await;
+    Ok(())
 }

@@ -18,8 +18,8 @@ use quipu_client::witness::{FeedError, Feeder, WitnessCallError, WitnessConnecti
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::membership::Node;
+use quipu_node::server::Shutdown;
 use serde::Serialize;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::MissedTickBehavior;
 
 use self::metrics::{self, WitnessGauges};
@@ -107,14 +107,7 @@ impl Feed {
         if self.once {
             return session.run(feed_all);
         }
-        session.run(async {
-            let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-            tokio::select! {
-                result = feed_all => result,
-                _ = interrupt.recv() => Ok(()),
-                _ = terminate.recv() => Ok(()),
-            }
-        })
+        session.run(async { Shutdown::listen()?.run_until(feed_all).await.unwrap_or(Ok(())) })
     }
 
     /// Like [`Self::find_node`], but without `--once` it waits for a network that is down.

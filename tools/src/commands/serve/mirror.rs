@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::Args;
 use quipu_ledger::display::escape_inline;
 use quipu_mirror::{FollowError, MirrorError, MirrorOptions, Target, VerifyError};
-use tokio::signal::unix::{SignalKind, signal};
+use quipu_node::server::Shutdown;
 
 pub(super) use self::metrics::listen_error;
 use self::report::Reporter;
@@ -72,7 +72,7 @@ impl Mirror {
             warnings.warn(&text);
         })?);
         self.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
-            let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+            let shutdown = Shutdown::listen()?;
             let _server = self
                 .metrics
                 .map(|address| metrics::serve(address, Arc::clone(&mirror)))
@@ -80,8 +80,7 @@ impl Mirror {
             let result = tokio::select! {
                 result = mirror.run(ledgers) => result.map_err(|(ledger, error)| describe(error, &ledger, &target)),
                 never = reporter.show_progress(&mirror) => match never {},
-                _ = interrupt.recv() => self.on_signal(),
-                _ = terminate.recv() => self.on_signal(),
+                () = shutdown.requested() => self.on_signal(),
             };
             reporter.clear_bar();
             mirror.close().await;
