@@ -8,6 +8,7 @@ pub(crate) mod json;
 pub(crate) mod listener;
 pub(crate) mod problem;
 pub(crate) mod rate_limit;
+mod rate_limiter;
 mod shutdown;
 pub(crate) mod tls;
 
@@ -19,6 +20,7 @@ pub use self::json::{Digest, Number};
 pub use self::listener::Listener;
 pub use self::problem::{NO_ROUTE, NOT_FOUND, Problem, ProblemType, TOO_LARGE, WRONG_MEDIA_TYPE, WRONG_METHOD};
 pub use self::rate_limit::MemoryReservation;
+pub use self::rate_limiter::RateLimiter;
 pub use self::shutdown::Shutdown;
 
 /// Why an HTTP listener could not start.

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use quipu_node::api::http::shared::{Problem, ProblemType};
 
 use self::oidc::OidcVerifier;
-use self::rate_limit::RateLimiter;
+use self::rate_limit::CallerLimits;
 use crate::config::{
     ALL_NAMESPACES, Access, Config, ConfigError, ConfigFile, FileVersion, Grant, TokenHash, development_token,
     hash_token,
@@ -52,7 +52,7 @@ struct Shared {
     file: ConfigFile,
     development: Option<(TokenHash, Arc<Identity>)>,
     loaded: Mutex<Loaded>,
-    rate_limiter: Mutex<RateLimiter>,
+    rate_limiter: Mutex<CallerLimits>,
 }
 
 /// The result of the latest attempt to read the configuration file.

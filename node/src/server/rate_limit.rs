@@ -7,7 +7,6 @@
 //! - Small bodies are not counted, because the connection limit already bounds them. A client that shares its address
 //!   with one that does not read can therefore still submit and read.
 
-use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,6 +20,7 @@ use parking_lot::Mutex;
 use quipu_client::protocol::Unavailable;
 use serde::Serialize;
 
+use super::RateLimiter;
 use super::problem::{self, Problem};
 use crate::queue::fair::{Capacity as Limit, Quotas};
 
@@ -33,8 +33,6 @@ const MEMORY_LIMIT: Limit = Limit {
 pub(crate) const SMALL_BODY_BYTES: usize = 16 * 1024;
 /// The burst allowance: an idle client may send this much time's worth of requests at once.
 const BURST: Duration = Duration::from_secs(2);
-/// When the rate limiter tracks this many clients, it evicts the idle ones.
-const EVICTION_THRESHOLD: usize = 1024;
 
 /// The address that quotas apply to: an IPv4 address, or an IPv6 /64, which is usually assigned to one customer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -62,15 +60,9 @@ impl ClientAddr {
 pub(crate) struct ClientLimits {
     connections: Mutex<Quotas<ClientAddr>>,
     memory: Mutex<Quotas<ClientAddr>>,
-    rate_limiter: Mutex<RequestRateLimiter>,
-}
-
-/// A rate limiter (generic cell rate algorithm). For each client, it stores the time at which its past requests would
-/// have ended if they had been sent at the allowed rate.
-struct RequestRateLimiter {
-    /// The time that one request costs, or `None` if there is no limit.
-    cost: Option<Duration>,
-    until: HashMap<ClientAddr, Instant>,
+    rate_limiter: Mutex<RateLimiter<ClientAddr>>,
+    /// The inverse of the allowed request rate, or `None` if there is no limit.
+    request_cost: Option<Duration>,
 }
 
 /// One connection, counted against a client's quota until it is dropped.
@@ -109,10 +101,8 @@ impl ClientLimits {
         Self {
             connections: Mutex::new(Quotas::new(limit)),
             memory: Mutex::new(Quotas::new(MEMORY_LIMIT)),
-            rate_limiter: Mutex::new(RequestRateLimiter {
-                cost: Duration::from_secs(1).checked_div(requests_per_second),
-                until: HashMap::new(),
-            }),
+            rate_limiter: Mutex::default(),
+            request_cost: Duration::from_secs(1).checked_div(requests_per_second),
         }
     }
 
@@ -130,15 +120,17 @@ impl ClientLimits {
 
     /// Counts a request, and fails with 429 if the client exceeds its rate limit.
     pub(crate) fn check_rate(&self, client: ClientAddr) -> Result<(), Problem> {
-        let wait = self.rate_limiter.lock().check(client, Instant::now());
-        let ms = |wait: Duration| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
-        match wait {
-            None => Ok(()),
-            Some(wait) => {
-                let text = format!("{} has sent too many requests", client.0);
-                Err(Problem::new(problem::TOO_MANY_REQUESTS, text).with_retry_after(ms(wait)))
-            }
-        }
+        self.required_wait(client, Instant::now()).map_or(Ok(()), |wait| {
+            let text = format!("{} has sent too many requests", client.0);
+            let ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
+            Err(Problem::new(problem::TOO_MANY_REQUESTS, text).with_retry_after(ms))
+        })
+    }
+
+    /// Counts a request. If the client is over its limit, returns how long it must wait instead.
+    fn required_wait(&self, client: ClientAddr, now: Instant) -> Option<Duration> {
+        let cost = self.request_cost?;
+        self.rate_limiter.lock().admit(client, cost, BURST, now).err()
     }
 
     /// Reserves memory for one chunk of a streamed response, or returns `None` if the client's quota is exhausted.
@@ -157,23 +149,6 @@ impl ClientLimits {
             client,
             bytes: 0,
         }
-    }
-}
-
-impl RequestRateLimiter {
-    /// Counts a request. If the client is over its limit, returns how long it must wait instead.
-    fn check(&mut self, client: ClientAddr, now: Instant) -> Option<Duration> {
-        let cost = self.cost?;
-        if self.until.len() >= EVICTION_THRESHOLD {
-            self.until.retain(|_, until| *until > now);
-        }
-        let until = self.until.entry(client).or_insert(now);
-        let ahead = until.saturating_duration_since(now);
-        if ahead > BURST {
-            return Some(ahead.saturating_sub(BURST));
-        }
-        *until = now.checked_add(ahead.saturating_add(cost)).unwrap_or(now);
-        None
     }
 }
 
@@ -318,17 +293,14 @@ mod tests {
     }
 
     #[test]
-    fn who_is_too_fast_hears_when_to_come_again_and_others_do_not_suffer() {
-        let mut pace = RequestRateLimiter {
-            cost: Some(Duration::from_millis(100)),
-            until: HashMap::new(),
-        };
+    fn a_client_above_its_rate_is_told_when_to_retry_and_others_are_served() {
+        let pace = ClientLimits::new(8, 10);
         let (fast, other, now) = (visitor("10.0.0.1"), visitor("10.0.0.2"), Instant::now());
-        let served = (0..100).take_while(|_| pace.check(fast, now).is_none()).count();
+        let served = (0..100).take_while(|_| pace.required_wait(fast, now).is_none()).count();
         assert_eq!(served, 21, "two seconds' worth at once, and the one that reaches it");
-        let wait = pace.check(fast, now).unwrap();
+        let wait = pace.required_wait(fast, now).unwrap();
         assert_eq!(wait, Duration::from_millis(100));
-        assert_eq!(pace.check(other, now), None);
-        assert_eq!(pace.check(fast, now + wait), None);
+        assert_eq!(pace.required_wait(other, now), None);
+        assert_eq!(pace.required_wait(fast, now + wait), None);
     }
 }

@@ -1,9 +1,9 @@
 //! The request rate of each caller. The node limits addresses instead, but the callers of a gateway often share one.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
+use quipu_node::server::RateLimiter;
 
 use super::{Identity, Problem, ProblemType};
 
@@ -19,33 +19,23 @@ const TOO_MANY_REQUESTS: ProblemType = (
     "reduce the request rate, or raise the caller's `requests_per_second` in gateway.toml",
 );
 
-/// The generic cell rate algorithm.
+/// The rate limits of all callers, by their ids.
 #[derive(Default)]
-pub(super) struct RateLimiter {
-    /// For each caller, when its past requests would have ended at the allowed rate.
-    busy_until: HashMap<String, Instant>,
-}
+pub(super) struct CallerLimits(RateLimiter<String>);
 
-impl RateLimiter {
+impl CallerLimits {
     /// Counts a request, or fails with 429 without counting it.
     pub(super) fn check(&mut self, Identity { id, grant }: &Identity, now: Instant) -> Result<(), Problem> {
         let rate = grant.requests_per_second.unwrap_or(DEFAULT_REQUESTS_PER_SECOND);
         let Some(cost) = Duration::from_secs(1).checked_div(rate) else {
             return Ok(());
         };
-        // Idle callers are dropped before the table would grow.
-        if self.busy_until.len() == self.busy_until.capacity() {
-            self.busy_until.retain(|_, until| *until > now);
-        }
-        let until = self.busy_until.entry(id.clone()).or_insert(now);
-        let backlog = until.saturating_duration_since(now).saturating_add(cost);
-        if backlog > BURST {
-            let wait_ms = backlog.saturating_sub(BURST).as_nanos().div_ceil(1_000_000);
-            let problem = Problem::new(TOO_MANY_REQUESTS, format!("{id} may send {rate} requests a second"));
-            return Err(problem.with_retry_after(wait_ms.try_into().unwrap_or(u64::MAX)));
-        }
-        *until = now.checked_add(backlog).unwrap_or(now);
-        Ok(())
+        // The burst includes this request.
+        let admitted = self.0.admit(id.clone(), cost, BURST.saturating_sub(cost), now);
+        admitted.map_err(|wait| {
+            let wait_ms = wait.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(u64::MAX);
+            Problem::new(TOO_MANY_REQUESTS, format!("{id} may send {rate} requests a second")).with_retry_after(wait_ms)
+        })
     }
 }
 
@@ -56,7 +46,7 @@ mod tests {
 
     #[test]
     fn each_caller_gets_its_burst_and_then_its_rate() {
-        let (mut limiter, start) = (RateLimiter::default(), Instant::now());
+        let (mut limiter, start) = (CallerLimits::default(), Instant::now());
         let mut admitted = |id: &str, rate, ms, requests| {
             let mut grant = Grant::new(String::new(), Vec::new(), Access::Read);
             grant.requests_per_second = rate;
@@ -71,6 +61,6 @@ mod tests {
         assert_eq!(admitted("a", Some(10), 500, 99), 5);
         assert_eq!(admitted("a", Some(10), 60_000, 99), 20);
         assert_eq!(admitted("a", Some(0), 60_000, 99), 99);
-        assert!(limiter.busy_until.len() < 20);
+        assert!(limiter.0.key_count() < 20);
     }
 }
