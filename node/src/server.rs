@@ -3,11 +3,11 @@
 //! The gateway and the daemons of the `quipu` command line also use this module. It is not a stable interface.
 
 pub(crate) mod body;
+pub(crate) mod client_limits;
 pub(crate) mod credentials;
 pub(crate) mod json;
 pub(crate) mod listener;
 pub(crate) mod problem;
-pub(crate) mod rate_limit;
 mod rate_limiter;
 mod shutdown;
 pub(crate) mod tls;
@@ -16,10 +16,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 pub use self::body::{BodyFormat, body_format, read as read_body};
+pub use self::client_limits::MemoryReservation;
 pub use self::json::{Digest, Number};
 pub use self::listener::Listener;
 pub use self::problem::{NO_ROUTE, NOT_FOUND, Problem, ProblemType, TOO_LARGE, WRONG_MEDIA_TYPE, WRONG_METHOD};
-pub use self::rate_limit::MemoryReservation;
 pub use self::rate_limiter::RateLimiter;
 pub use self::shutdown::Shutdown;
 

@@ -35,9 +35,9 @@ use self::health::{FailedCheck, Health};
 use crate::api::http;
 use crate::api::http::auth::AccessControl;
 use crate::config::{AdminConfig, Proxy};
+use crate::server::client_limits::{ClientAddr, ClientLimits};
 use crate::server::credentials::Credentials;
 use crate::server::problem::{INTERNAL, Problem, ProblemType};
-use crate::server::rate_limit::{ClientAddr, ClientLimits};
 use crate::server::{HttpError, body, listener};
 use crate::telemetry::logging::{LogFilter, MAX_FILTER_BYTES};
 

@@ -74,10 +74,10 @@ pub use crate::compat::in_http::*;
 use crate::config::Proxy;
 use crate::config::http::HttpSettings;
 pub use crate::server::HttpError;
+use crate::server::client_limits::{ClientAddr, ClientLimits, MemoryReservation};
 use crate::server::credentials::Credentials;
 use crate::server::listener::{self, bind_listener, connection_limit};
 use crate::server::problem::{Problem, WRONG_METHOD};
-use crate::server::rate_limit::{ClientAddr, ClientLimits, MemoryReservation};
 
 /// Worker threads of the HTTP runtime.
 const WORKER_THREADS: usize = 2;

@@ -8,8 +8,8 @@ use futures_util::StreamExt as _;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
+use super::client_limits::MemoryReservation;
 use super::problem::{Problem, SLOW_REQUEST, TOO_LARGE, WRONG_MEDIA_TYPE};
-use super::rate_limit::MemoryReservation;
 
 /// Maximum time between two bytes of the body. A slow upload may take longer in total.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);

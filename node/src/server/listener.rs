@@ -33,8 +33,8 @@ use tokio_io_timeout::TimeoutStream;
 use tower::ServiceExt as _;
 
 use super::HttpError;
+use super::client_limits::{ClientAddr, ClientLimits, ConnectionPermit, MemoryReservation};
 use super::credentials::Credentials;
-use super::rate_limit::{ClientAddr, ClientLimits, ConnectionPermit, MemoryReservation};
 use super::tls::load_tls_acceptor;
 use crate::config::Proxy;
 use crate::config::http::{HttpSettings, Tls};

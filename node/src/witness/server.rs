@@ -23,7 +23,7 @@ use tokio::time::{Interval, timeout};
 
 use super::cosigner::Call;
 use super::slots::Slots;
-use crate::server::rate_limit::ClientAddr;
+use crate::server::client_limits::ClientAddr;
 
 const MAX_HANDSHAKES: usize = 256;
 const MAX_PUBLIC_CONNECTIONS: usize = 256;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::server::rate_limit::ClientAddr;
+use crate::server::client_limits::ClientAddr;
 
 pub(super) struct Slots {
     capacity: usize,

@@ -20,8 +20,8 @@ use super::metrics::CONTENT_TYPE;
 use super::{MAX_CONNECTIONS, MAX_REQUESTS_PER_SECOND, health_response};
 use crate::config::Proxy;
 use crate::config::http::HttpSettings;
+use crate::server::client_limits::ClientLimits;
 use crate::server::credentials::Credentials;
-use crate::server::rate_limit::ClientLimits;
 use crate::server::{HttpError, listener};
 
 /// A metric of an archive peer. It is a counter if its name ends in `_total`, and otherwise a gauge.

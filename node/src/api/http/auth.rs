@@ -21,9 +21,9 @@ use ring::digest::{SHA256, digest};
 use super::Api;
 use super::routes::explorer;
 use crate::config::http::HttpSettings;
+use crate::server::client_limits::ClientAddr;
 use crate::server::credentials::{AccessGrant, Credentials};
 use crate::server::problem::{FOREIGN_ORIGIN, INTERNAL, Problem, UNAUTHORISED, WRONG_HOST};
-use crate::server::rate_limit::ClientAddr;
 
 /// The name of the session cookie.
 pub(super) const SESSION_COOKIE: &str = "quipu_session";

@@ -11,9 +11,9 @@ use crate::api::http::asset_records::{AccountView, AssetNamespace, ListQuery, ac
 use crate::api::http::params::Params;
 use crate::api::http::policies::decode_record;
 use crate::api::http::{Api, names};
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Decimal, Digest, Number, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
-use crate::server::rate_limit::MemoryReservation;
 
 /// A page of accounts.
 #[derive(Debug, Serialize, ToSchema)]

@@ -11,9 +11,9 @@ use crate::api::http::asset_records::{AccountView, AssetNamespace, AssetView, Li
 use crate::api::http::params::Params;
 use crate::api::http::policies::{Records, decode_record};
 use crate::api::http::{Api, names};
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::Number;
 use crate::server::problem::Problem;
-use crate::server::rate_limit::MemoryReservation;
 
 /// A page of assets.
 #[derive(Debug, Serialize, ToSchema)]

@@ -14,9 +14,9 @@ use crate::api::http::block_cache::{BlockSummary, Item};
 use crate::api::http::certificate::CertifiedBy;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, certificate, hash_index};
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{NOT_FOUND, Problem};
-use crate::server::rate_limit::MemoryReservation;
 
 /// A page ends once its blocks total this many bytes.
 const MAX_PAGE_BLOCK_BYTES: usize = 8 * 1024 * 1024;

@@ -28,10 +28,10 @@ use crate::api::http::block_cache::CachedBlock;
 use crate::api::http::event_filter::EventFilter;
 use crate::api::http::params::Params;
 use crate::api::http::subscriptions::Subscription;
+use crate::server::client_limits::{ClientAddr, SMALL_BODY_BYTES};
 use crate::server::credentials::AccessGrant;
 use crate::server::json::{Number, parse_version};
 use crate::server::problem::Problem;
-use crate::server::rate_limit::{ClientAddr, SMALL_BODY_BYTES};
 
 /// Interval of the heartbeat on a quiet stream. It is well below the read timeouts of proxies (nginx: 60 s).
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);

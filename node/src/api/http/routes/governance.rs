@@ -11,9 +11,9 @@ use super::state::unexpected_response;
 use crate::api::http::Api;
 use crate::api::http::params::Params;
 use crate::api::service::LinkRecords;
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::Number;
 use crate::server::problem::Problem;
-use crate::server::rate_limit::MemoryReservation;
 
 /// The protocol level and the policies of the chain.
 #[derive(Debug, Serialize, ToSchema)]

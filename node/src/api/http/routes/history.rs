@@ -19,9 +19,9 @@ use crate::api::http::cursor::PageCursor;
 use crate::api::http::operation::OperationOutline;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, operation};
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition, format_version, parse_version};
 use crate::server::problem::Problem;
-use crate::server::rate_limit::MemoryReservation;
 
 /// Versions that are read at a time. The two limits below are checked after each batch.
 const BATCH_VERSIONS: u32 = 25;

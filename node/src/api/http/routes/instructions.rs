@@ -16,9 +16,9 @@ use crate::api::http::explanation::later_issuer;
 use crate::api::http::instruction::InstructionContent;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, names};
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Decimal, Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
-use crate::server::rate_limit::MemoryReservation;
 
 /// An instruction that was applied.
 #[derive(Debug, Serialize, ToSchema)]

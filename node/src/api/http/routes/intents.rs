@@ -23,9 +23,9 @@ use crate::api::http::operation::OperationView;
 use crate::api::http::params::Params;
 use crate::api::http::rule_lists::{RuleMessages, RuleRefusalView};
 use crate::api::http::{Api, explanation};
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
-use crate::server::rate_limit::MemoryReservation;
 
 /// A page of the intents that are in doubt.
 #[derive(Debug, Serialize, ToSchema)]

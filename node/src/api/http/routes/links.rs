@@ -9,9 +9,9 @@ use utoipa::ToSchema;
 use crate::api::http::Api;
 use crate::api::http::link_state::{LinkState, RecordQuery};
 use crate::api::http::params::Params;
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{INTERNAL, Problem};
-use crate::server::rate_limit::MemoryReservation;
 
 /// A page of links.
 #[derive(Debug, Serialize, ToSchema)]

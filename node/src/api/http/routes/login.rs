@@ -10,8 +10,8 @@ use utoipa::ToSchema;
 use crate::api::http::Api;
 use crate::api::http::params::Params;
 use crate::server::body::{self, BodyFormat};
+use crate::server::client_limits::MemoryReservation;
 use crate::server::problem::{Problem, WRONG_MEDIA_TYPE};
-use crate::server::rate_limit::MemoryReservation;
 
 /// Maximum size of a login body, in bytes.
 const MAX_BODY_BYTES: usize = 4096;

@@ -30,9 +30,9 @@ use crate::api::http::block_cache::node_name;
 use crate::api::http::params::Params;
 use crate::api::http::policies::is_upgraded;
 use crate::membership::CurrentMembership;
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{INTERNAL, Problem};
-use crate::server::rate_limit::MemoryReservation;
 
 /// Deadline of a status request to another node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -8,9 +8,9 @@ use utoipa::ToSchema;
 
 use crate::api::http::Api;
 use crate::api::http::params::Params;
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
-use crate::server::rate_limit::MemoryReservation;
 
 /// The owner of a key.
 #[derive(Debug, Serialize, ToSchema)]

@@ -28,9 +28,9 @@ use crate::api::http::policies::Records;
 use crate::api::http::rule_lists::RuleRefusalView;
 use crate::api::service::{check_served, value_before};
 use crate::server::body::{self, BodyFormat};
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Number, Text};
 use crate::server::problem::{Problem, READ_ON_OTHER_SHARD, TOO_LARGE, WRONG_MEDIA_TYPE};
-use crate::server::rate_limit::MemoryReservation;
 
 pub(in crate::api::http) const MAX_CONCURRENT_TRIALS: usize = 2;
 /// How long a request waits for its turn before the node answers *busy*.

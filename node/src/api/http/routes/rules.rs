@@ -8,9 +8,9 @@ use utoipa::ToSchema;
 use crate::api::http::Api;
 use crate::api::http::params::Params;
 use crate::api::http::rule_lists::RuleView;
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Number, TransactionPosition};
 use crate::server::problem::Problem;
-use crate::server::rate_limit::MemoryReservation;
 
 /// The rules of a namespace at one height.
 #[derive(Debug, Serialize, ToSchema)]

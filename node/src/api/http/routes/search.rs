@@ -13,9 +13,9 @@ use utoipa::ToSchema;
 
 use crate::api::http::Api;
 use crate::api::http::params::Params;
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::Digest;
 use crate::server::problem::Problem;
-use crate::server::rate_limit::MemoryReservation;
 
 /// The length of a prefix, in hex digits.
 const PREFIX_DIGITS: RangeInclusive<usize> = 4..=64;

@@ -18,9 +18,9 @@ use super::state::EntryView;
 use crate::api::http::Api;
 use crate::api::http::link_state::{LinkState, MAX_PAGE_BYTES};
 use crate::api::http::params::Params;
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{NOT_SHARDED, Problem};
-use crate::server::rate_limit::MemoryReservation;
 
 /// A set of buckets: 512 bytes in hex. Bucket b is bit b % 8, counted from the least significant, of byte b / 8.
 #[derive(Debug, Serialize, ToSchema)]

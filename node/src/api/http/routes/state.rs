@@ -19,9 +19,9 @@ use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
 use crate::api::http::policies::{is_upgraded, policy_of};
 use crate::api::http::{Api, freshness};
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
-use crate::server::rate_limit::MemoryReservation;
 
 /// A key of the world state with its value.
 #[derive(Debug, Serialize, ToSchema)]

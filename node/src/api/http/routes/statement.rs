@@ -12,9 +12,9 @@ use crate::api::http::asset_records::AssetNamespace;
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, names};
+use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Decimal, Digest, Number, Text, TransactionPosition, format_version, parse_version};
 use crate::server::problem::{NOT_FOUND, Problem};
-use crate::server::rate_limit::MemoryReservation;
 
 /// The effect of one instruction on an account.
 #[derive(Debug, Serialize, ToSchema)]

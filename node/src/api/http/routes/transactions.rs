@@ -28,9 +28,9 @@ use crate::api::http::{Api, freshness};
 use crate::mempool::admission;
 use crate::protocol::responder::Responder;
 use crate::server::body::{self, BodyFormat};
+use crate::server::client_limits::{ClientAddr, MemoryReservation};
 use crate::server::json::Digest;
 use crate::server::problem::{NODES_NOT_READY, NOT_CERTIFIED, NOT_FOUND, Problem};
-use crate::server::rate_limit::{ClientAddr, MemoryReservation};
 
 /// The largest and the default value of the `timeout` parameter.
 const MAX_WAIT: Duration = Duration::from_secs(30);
