@@ -97,6 +97,14 @@ impl CliError {
         Self::new(ExitKind::Usage, "usage", message)
     }
 
+    pub(crate) fn not_found(message: impl Display) -> Self {
+        Self::new(ExitKind::NotFound, "not_found", message)
+    }
+
+    pub(crate) fn verification(code: &'static str, message: impl Display) -> Self {
+        Self::new(ExitKind::Verification, code, message)
+    }
+
     /// The error for something that is not sent, because the ledger would refuse it with `detail`.
     pub(crate) fn refused(detail: Detail, message: impl Display) -> Self {
         Self::new(ExitKind::Rejected, detail.reason(0).code(), message).detail(Some(detail))
@@ -126,6 +134,13 @@ impl CliError {
     /// Whether the ssh-agent has failed, which says nothing about the network.
     pub(crate) fn is_from_agent(&self) -> bool {
         self.code == "no_agent" || self.code.starts_with("agent_")
+    }
+
+    /// Puts `context` and a colon before the message.
+    #[must_use]
+    pub(crate) fn context(mut self, context: impl Display) -> Self {
+        self.message = format!("{context}: {}", self.message);
+        self
     }
 
     /// Appends to the hint.
