@@ -1,4 +1,5 @@
-//! What all Quipu daemons need to serve HTTP: a listener with TLS and quotas, request bodies, and error responses.
+//! What the daemons have in common: an HTTP listener with TLS and quotas, request bodies, error responses, metrics, and
+//! the signals that stop them.
 //!
 //! The gateway and the daemons of the `quipu` command line also use this module. It is not a stable interface.
 
@@ -7,6 +8,7 @@ pub(crate) mod client_limits;
 pub(crate) mod credentials;
 pub(crate) mod json;
 pub(crate) mod listener;
+pub mod metrics;
 pub(crate) mod problem;
 mod rate_limiter;
 mod shutdown;

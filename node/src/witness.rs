@@ -26,12 +26,11 @@ use sd_notify::NotifyState;
 use self::cosigner::Cosigner;
 pub use self::metrics::{CATALOGUE, WitnessMetric};
 use self::store::WitnessStore;
-use crate::api::admin::archive_peer::PeerAdminServer;
 use crate::api::admin::systemd::notify;
-use crate::api::http::HttpError;
 #[doc(hidden)]
 pub use crate::compat::in_witness::*;
 use crate::config::staging::Staging;
+use crate::server::metrics::{MetricsServer, render};
 
 /// The witness's secret key, in its directory.
 pub const KEY_FILE: &str = "witness.key";
@@ -145,13 +144,8 @@ impl WitnessServer {
         let metrics = metrics::Metrics::new(self.store.tip().header(), endpoint.clone());
         let cosigner = Cosigner::new(self.key, self.store, Arc::clone(&metrics));
         let admin = operations.map(|listen| {
-            PeerAdminServer::start_with(listen, move || metrics.lock().render()).map_err(|error| {
-                let cause = match error {
-                    HttpError::Listen { source, .. } => source,
-                    other => io::Error::other(other.to_string()),
-                };
-                WitnessError::Io(format!("listen on TCP {listen} (--operations)"), cause)
-            })
+            MetricsServer::start(listen, move || render(CATALOGUE, &metrics.lock()))
+                .map_err(|error| WitnessError::Io(format!("listen on TCP {listen} (--operations)"), error))
         });
         let _admin = admin.transpose()?;
         let (calls, queue) = tokio::sync::mpsc::channel(1);

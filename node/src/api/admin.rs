@@ -37,12 +37,11 @@ use crate::api::http::auth::AccessControl;
 use crate::config::{AdminConfig, Proxy};
 use crate::server::client_limits::{ClientAddr, ClientLimits};
 use crate::server::credentials::Credentials;
+use crate::server::metrics::{CONTENT_TYPE, MAX_CONNECTIONS};
 use crate::server::problem::{INTERNAL, Problem, ProblemType};
 use crate::server::{HttpError, body, listener};
 use crate::telemetry::logging::{LogFilter, MAX_FILTER_BYTES};
 
-/// Maximum number of concurrent connections. One client address may use half of them.
-const MAX_CONNECTIONS: usize = 128;
 /// Maximum number of requests per second from one client address.
 const MAX_REQUESTS_PER_SECOND: u32 = 100;
 
@@ -200,7 +199,7 @@ async fn metrics(State(state): State<AdminState>) -> Result<Response, Problem> {
     let failed = |error: String| Problem::new(INTERNAL, error);
     let text = rendered.map_err(|error| failed(error.to_string()))?;
     let text = text.map_err(|error| failed(error.to_string()))?;
-    Ok(([(header::CONTENT_TYPE, metrics::CONTENT_TYPE)], text).into_response())
+    Ok(([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response())
 }
 
 async fn get_filter(State(state): State<AdminState>) -> Response {

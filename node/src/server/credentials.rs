@@ -39,6 +39,17 @@ impl AccessGrant {
     }
 }
 
+/// No TLS, and open to every caller.
+impl Default for Credentials {
+    fn default() -> Self {
+        Self(Arc::new(RwLock::new(CredentialSet {
+            tls: None,
+            tokens: Vec::new(),
+            anonymous: Some(watch::Sender::new(())),
+        })))
+    }
+}
+
 impl Credentials {
     pub(crate) fn load(dir: &Path, settings: &HttpSettings) -> Result<Self, HttpError> {
         let tls = settings
@@ -46,11 +57,7 @@ impl Credentials {
             .as_ref()
             .map(|tls| load_tls_acceptor(dir, tls))
             .transpose()?;
-        let credentials = Self(Arc::new(RwLock::new(CredentialSet {
-            tls: None,
-            tokens: Vec::new(),
-            anonymous: Some(watch::Sender::new(())),
-        })));
+        let credentials = Self::default();
         credentials.replace(tls, &settings.tokens);
         Ok(credentials)
     }

@@ -37,7 +37,7 @@ use super::client_limits::{ClientAddr, ClientLimits, ConnectionPermit, MemoryRes
 use super::credentials::Credentials;
 use super::tls::load_tls_acceptor;
 use crate::config::Proxy;
-use crate::config::http::{HttpSettings, Tls};
+use crate::config::http::Tls;
 
 /// The TCP listen backlog.
 const BACKLOG: u32 = 1024;
@@ -80,7 +80,7 @@ impl Listener {
         let (address, socket) = bind_listener(address)?;
         let listener = Self {
             address,
-            credentials: Credentials::load(Path::new(""), &HttpSettings::local(0))?,
+            credentials: Credentials::default(),
             limits: Arc::new(ClientLimits::new(connection_limit(max_connections), 0)),
         };
         Ok((listener, socket))
@@ -118,23 +118,25 @@ impl Listener {
 }
 
 /// Binds a TCP listener. Also returns the bound address, which differs from `address` if its port is 0.
+pub(super) fn bind(address: SocketAddr) -> std::io::Result<(SocketAddr, TcpListener)> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }?;
+    if address.is_ipv6() {
+        // `[::]` also accepts IPv4, whatever the system's default is.
+        SockRef::from(&socket).set_only_v6(false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    let listener = socket.listen(BACKLOG)?;
+    Ok((listener.local_addr()?, listener))
+}
+
+/// Like [`bind`], with an error that names the address.
 pub(crate) fn bind_listener(address: SocketAddr) -> Result<(SocketAddr, TcpListener), HttpError> {
-    let bind = || {
-        let socket = if address.is_ipv4() {
-            TcpSocket::new_v4()
-        } else {
-            TcpSocket::new_v6()
-        }?;
-        if address.is_ipv6() {
-            // `[::]` also accepts IPv4, whatever the system's default is.
-            SockRef::from(&socket).set_only_v6(false)?;
-        }
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        let listener = socket.listen(BACKLOG)?;
-        Ok((listener.local_addr()?, listener))
-    };
-    bind().map_err(|source| HttpError::Listen { address, source })
+    bind(address).map_err(|source| HttpError::Listen { address, source })
 }
 
 /// Caps the connection limit at half of the open-file limit. If the store cannot open a file, the node halts.
@@ -283,9 +285,8 @@ async fn serve_requests(
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
-
     use crossbeam_channel::unbounded;
+    use quipu_testkit::http::Connection;
     use quipu_testkit::wait_until;
 
     use super::*;
@@ -306,15 +307,15 @@ mod tests {
             std::future::pending::<()>().await;
         };
         let context = ListenerContext {
-            credentials: Credentials::load("".as_ref(), &HttpSettings::local(0)).unwrap(),
+            credentials: Credentials::default(),
             proxy: Proxy::default(),
             limits: Arc::new(ClientLimits::new(64, 100)),
             router: Router::new().fallback(handler),
         };
         let (runtime, (stop, stopped)) = (Runtime::new().unwrap(), watch::channel(false));
         let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
-        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        client.write_all(b"GET / HTTP/1.1\r\nHost: node\r\n\r\n").unwrap();
+        let mut client = Connection::open(listener.local_addr().unwrap()).unwrap();
+        client.send("GET /", &[], b"");
         let serving = runtime.spawn(serve(listener, context, stopped));
         let idle = runtime.spawn(std::future::pending::<()>());
         assert_eq!(reports.recv(), Ok("blocked"));

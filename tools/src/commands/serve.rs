@@ -2,5 +2,6 @@
 
 pub(crate) mod feeder;
 pub(crate) mod gateway;
+mod metrics;
 pub(crate) mod mirror;
 pub(crate) mod relay;

@@ -2,27 +2,11 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::Arc;
 
-use axum::Router;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse as _;
-use axum::routing::get;
-use prometheus_client::encoding::text::encode;
-use prometheus_client::metrics::counter::ConstCounter;
-use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::registry::Registry;
 use quipu_ring::PeerMetrics;
-use tokio::sync::watch;
 
-use super::metrics::CONTENT_TYPE;
-use super::{MAX_CONNECTIONS, MAX_REQUESTS_PER_SECOND, health_response};
-use crate::config::Proxy;
-use crate::config::http::HttpSettings;
-use crate::server::client_limits::ClientLimits;
-use crate::server::credentials::Credentials;
-use crate::server::{HttpError, listener};
+use crate::server::HttpError;
+use crate::server::metrics::{Family, MetricsServer, encode};
 
 /// A metric of an archive peer. It is a counter if its name ends in `_total`, and otherwise a gauge.
 #[derive(Debug)]
@@ -88,7 +72,7 @@ pub const PEER_CATALOGUE: &[PeerMetric] = &[
 
 /// The running server. Dropping it stops the server.
 pub struct PeerAdminServer {
-    _stops_when_dropped: watch::Sender<bool>,
+    _server: MetricsServer,
 }
 
 impl PeerAdminServer {
@@ -107,50 +91,17 @@ impl PeerAdminServer {
     ///
     /// # Errors
     /// If the address cannot be bound.
-    #[doc(hidden)] // For `quipu mirror`.
+    #[doc(hidden)]
     pub fn start_with(
-        listen: SocketAddr,
+        address: SocketAddr,
         render: impl Fn() -> Result<String, fmt::Error> + Clone + Send + Sync + 'static,
     ) -> Result<Self, HttpError> {
-        let metrics = move || match render() {
-            Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
-            Err(fmt::Error) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
-        };
-        let router = Router::new()
-            .route("/livez", get(async || health_response("alive", Ok(()), &[])))
-            .route("/metrics", get(move || std::future::ready(metrics())));
-        let (address, listener) = listener::bind_listener(listen)?;
-        let context = listener::ListenerContext {
-            credentials: Credentials::load(Path::new(""), &HttpSettings::local(0))?,
-            proxy: Proxy::default(),
-            limits: Arc::new(ClientLimits::new(MAX_CONNECTIONS, MAX_REQUESTS_PER_SECOND)),
-            router,
-        };
-        let (stop, stopped) = watch::channel(false);
-        tokio::spawn(listener::serve(listener, context, stopped));
-        tracing::info!(%address, "admin server listening");
-        Ok(Self {
-            _stops_when_dropped: stop,
-        })
+        let server = MetricsServer::start(address, render).map_err(|source| HttpError::Listen { address, source })?;
+        Ok(Self { _server: server })
     }
 }
 
 fn render(peer: &PeerMetrics) -> Result<String, fmt::Error> {
-    let metrics = PEER_CATALOGUE.iter();
-    render_values(metrics.map(|metric| (metric.name, metric.help, (metric.read)(peer))))
-}
-
-/// Encodes metrics without labels, given as name, help text and value.
-pub(crate) fn render_values<'a>(metrics: impl Iterator<Item = (&'a str, &'a str, u64)>) -> Result<String, fmt::Error> {
-    let mut registry = Registry::default();
-    for (name, help, value) in metrics {
-        // The encoder appends the suffix to counters itself.
-        match name.strip_suffix("_total") {
-            Some(name) => registry.register(name, help, ConstCounter::new(value)),
-            None => registry.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))),
-        }
-    }
-    let mut text = String::new();
-    encode(&mut text, &registry)?;
-    Ok(text)
+    let family = |it: &PeerMetric| Family::new(it.name, it.help, vec![(Vec::new(), (it.read)(peer).into())]);
+    encode(PEER_CATALOGUE.iter().map(family).collect())
 }

@@ -10,45 +10,17 @@ mod sample;
 
 use std::fmt;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::text::encode;
-use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Registry;
 use quipu_client::protocol::metrics::{LatencyHistogramSample, bucket_upper_bound};
 
 pub use self::catalogue::CATALOGUE;
 use self::sample::Scrape;
 use super::health::{FailedCheck, Health};
+pub use crate::server::metrics::MetricKind;
+use crate::server::metrics::{Family, MetricValue, encode};
 
-/// The HTTP content type of the metrics response.
-pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// The number of finite histogram buckets. Their upper bounds start at 128 microseconds and double.
 const BUCKET_COUNT: u32 = 18;
 const FIRST_BOUND_MICROS: u64 = 128;
-
-/// The Prometheus type of a metric.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MetricKind {
-    /// A value that only increases, until the process exits.
-    Counter,
-    /// A value that can increase and decrease.
-    Gauge,
-    /// A distribution of durations.
-    Histogram,
-}
-
-impl MetricKind {
-    /// The type's name in lower case, as used in the documentation.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-            Self::Histogram => "histogram",
-        }
-    }
-}
 
 /// The definition of a metric, with the function that reads its values.
 #[derive(Debug)]
@@ -65,67 +37,25 @@ pub struct Metric {
 }
 
 /// One value of a metric, with its label values in the order of the metric's label names.
-#[derive(Debug)]
-struct MetricSample {
-    labels: Vec<String>,
-    value: MetricValue,
-}
-
-#[derive(Debug)]
-enum MetricValue {
-    Integer(u64),
-    Float(f64),
-    Histogram(LatencyHistogramSample),
-}
+type MetricSample = (Vec<String>, MetricValue);
 
 /// Samples all metrics and encodes them as OpenMetrics text.
 pub(super) fn render(health: &Health, ready: &Result<(), FailedCheck>) -> Result<String, fmt::Error> {
-    let mut registry = Registry::default();
-    registry.register_collector(Box::new(Scrape::now(health, ready)));
-    let mut text = String::new();
-    encode(&mut text, &registry)?;
-    Ok(text)
+    let scrape = Scrape::now(health, ready);
+    let family = |metric: &Metric| {
+        let name_labels = |(labels, value): MetricSample| (metric.labels.iter().copied().zip(labels).collect(), value);
+        Family {
+            name: metric.name,
+            kind: metric.kind,
+            help: metric.help.to_owned(),
+            samples: (metric.read)(&scrape).into_iter().map(name_labels).collect(),
+        }
+    };
+    encode(CATALOGUE.iter().map(family).collect())
 }
 
-impl Collector for Scrape {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        for metric in CATALOGUE {
-            let samples = (metric.read)(self);
-            if samples.is_empty() {
-                continue;
-            }
-            // The encoder appends the suffix to counters itself.
-            let name = metric.name.strip_suffix("_total").unwrap_or(metric.name);
-            let kind = match metric.kind {
-                MetricKind::Counter => MetricType::Counter,
-                MetricKind::Gauge => MetricType::Gauge,
-                MetricKind::Histogram => MetricType::Histogram,
-            };
-            let mut family = encoder.encode_descriptor(name, metric.help, None, kind)?;
-            for sample in samples {
-                let labels: Vec<(&str, String)> = metric.labels.iter().copied().zip(sample.labels).collect();
-                if labels.is_empty() {
-                    write_value(&mut family, metric.kind, &sample.value)?;
-                } else {
-                    write_value(&mut family.encode_family(&labels)?, metric.kind, &sample.value)?;
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-fn write_value(encoder: &mut MetricEncoder<'_>, kind: MetricKind, value: &MetricValue) -> Result<(), fmt::Error> {
-    match (kind, value) {
-        (MetricKind::Counter, MetricValue::Integer(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
-        (MetricKind::Counter, MetricValue::Float(value)) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
-        (_, MetricValue::Integer(value)) => encoder.encode_gauge(value),
-        (_, MetricValue::Float(value)) => encoder.encode_gauge(value),
-        (_, MetricValue::Histogram(histogram)) => {
-            let buckets = buckets(histogram);
-            encoder.encode_histogram::<NoLabelSet>(seconds(histogram.nanos), histogram.count, &buckets, None)
-        }
-    }
+fn histogram_value(histogram: &LatencyHistogramSample) -> MetricValue {
+    MetricValue::Histogram(seconds(histogram.nanos), histogram.count, buckets(histogram))
 }
 
 /// The upper bound in seconds and the non-cumulative count of each bucket. The last bound is infinite.

@@ -9,6 +9,7 @@ use tracing_subscriber::filter::LevelFilter;
 /// former paths.
 #[rustfmt::skip]
 const MOVED: &[(&str, &str)] = &[
+    ("quipu_node::api::admin::archive_peer", "quipu_node::server::metrics"),
     ("quipu_node::api::http::listener", "quipu_node::server::listener"),
     ("quipu_node::api::http::tls", "quipu_node::server::tls"),
     ("quipu_node::behind", "quipu_node::sync::lag_monitor"),

@@ -22,7 +22,8 @@ use quipu_node::server::Shutdown;
 use serde::Serialize;
 use tokio::time::MissedTickBehavior;
 
-use self::metrics::{self, WitnessGauges};
+use self::metrics::WitnessGauges;
+use super::metrics::serve_metrics;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::audit::witness::{FORK_HINT, OTHER_POLICY_HINT, read_policy, require_network};
 use crate::error::{CliError, ExitKind};
@@ -81,10 +82,8 @@ impl Feed {
         }
         let (gauges, timeout) = (Arc::new(gauges), global.timeout.unwrap_or(READ_TIMEOUT));
         let feed_all = async {
-            let _server = self
-                .metrics
-                .map(|address| metrics::serve(address, Arc::clone(&gauges)))
-                .transpose()?;
+            let scraped = Arc::clone(&gauges);
+            let _server = serve_metrics(self.metrics, move || metrics::render(&scraped))?;
             let (client, node) = self.choose_node(&session, timeout, output).await?;
             output.note(format_args!(
                 "feeding {} witness(es) from {}",

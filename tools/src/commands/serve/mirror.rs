@@ -14,8 +14,8 @@ use quipu_ledger::display::escape_inline;
 use quipu_mirror::{FollowError, MirrorError, MirrorOptions, Target, VerifyError};
 use quipu_node::server::Shutdown;
 
-pub(super) use self::metrics::listen_error;
 use self::report::Reporter;
+use super::metrics::serve_metrics;
 use crate::args::GlobalArgs;
 use crate::args::archive::S3Args;
 use crate::error::{CliError, ExitKind};
@@ -73,10 +73,8 @@ impl Mirror {
         })?);
         self.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
             let shutdown = Shutdown::listen()?;
-            let _server = self
-                .metrics
-                .map(|address| metrics::serve(address, Arc::clone(&mirror)))
-                .transpose()?;
+            let scraped = Arc::clone(&mirror);
+            let _server = serve_metrics(self.metrics, move || metrics::render(&scraped))?;
             let result = tokio::select! {
                 result = mirror.run(ledgers) => result.map_err(|(ledger, error)| describe(error, &ledger, &target)),
                 never = reporter.show_progress(&mirror) => match never {},

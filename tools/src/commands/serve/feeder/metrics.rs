@@ -1,35 +1,40 @@
 //! The Prometheus metrics of `quipu witness feed`. A witness cannot tell its own lag from an idle ledger.
 
-use std::fmt::{self, Write as _};
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::fmt;
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use quipu_client::witness::{FeedError, Feeder};
-use quipu_node::api::admin::archive_peer::PeerAdminServer;
+use quipu_node::server::metrics::{Metric, metric, render_each};
 
-use crate::commands::serve::mirror::listen_error;
-use crate::error::CliError;
-
-/// The name after `quipu_feeder_`, the help text and the value.
-type Gauge = (&'static str, &'static str, fn(&WitnessGauges) -> u64);
-
-const GAUGES: [Gauge; 5] = [
-    ("witness_height", "Height that the witness reported last", |it| {
-        it.height
+const METRICS: &[Metric<WitnessGauges>] = &[
+    metric(
+        "quipu_feeder_witness_height",
+        "Height that the witness reported last",
+        |it| it.height.into(),
+    ),
+    metric("quipu_feeder_witness_up", "1 if the witness accepts requests", |it| {
+        it.is_up.into()
     }),
-    ("witness_up", "1 if the witness accepts requests", |it| it.is_up.into()),
-    ("lag_blocks", "Certified blocks that the witness lacks", |it| it.lag),
-    ("lag_seconds", "Time since the witness was seen to be current", |it| {
-        it.current_at.elapsed().as_secs()
-    }),
-    ("fork", "1 if the witness has another chain than the node", |it| {
-        it.is_forked.into()
-    }),
+    metric(
+        "quipu_feeder_lag_blocks",
+        "Certified blocks that the witness lacks",
+        |it| it.lag.into(),
+    ),
+    metric(
+        "quipu_feeder_lag_seconds",
+        "Time since the witness was seen to be current",
+        |it| it.current_at.elapsed().as_secs().into(),
+    ),
+    metric(
+        "quipu_feeder_fork",
+        "1 if the witness has another chain than the node",
+        |it| it.is_forked.into(),
+    ),
 ];
 
 /// What the feeder knows about one witness.
+#[derive(Clone)]
 pub(super) struct WitnessGauges {
     pub(super) name: String,
     height: u64,
@@ -67,21 +72,7 @@ impl WitnessGauges {
     }
 }
 
-pub(super) fn serve(address: SocketAddr, all: Arc<Vec<Mutex<WitnessGauges>>>) -> Result<PeerAdminServer, CliError> {
-    PeerAdminServer::start_with(address, move || render(&all)).map_err(|error| listen_error(address, error))
-}
-
-fn render(witnesses: &[Mutex<WitnessGauges>]) -> Result<String, fmt::Error> {
-    let mut text = String::new();
-    for (name, help, read) in GAUGES {
-        writeln!(
-            text,
-            "# HELP quipu_feeder_{name} {help}.\n# TYPE quipu_feeder_{name} gauge"
-        )?;
-        for witness in witnesses.iter().map(Mutex::lock) {
-            let label = witness.name.replace('\\', "\\\\").replace('"', "\\\"");
-            writeln!(text, "quipu_feeder_{name}{{witness=\"{label}\"}} {}", read(&witness))?;
-        }
-    }
-    Ok(text + "# EOF\n")
+pub(super) fn render(witnesses: &[Mutex<WitnessGauges>]) -> Result<String, fmt::Error> {
+    let witnesses = Vec::from_iter(witnesses.iter().map(|witness| witness.lock().clone()));
+    render_each(METRICS, &witnesses, |witness| ("witness", witness.name.clone()))
 }
