@@ -30,6 +30,7 @@ mod params;
 mod policies;
 pub mod routes;
 mod rule_lists;
+mod spec;
 mod stall;
 mod step;
 mod subscriptions;

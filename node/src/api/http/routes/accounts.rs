@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use crate::api::http::asset_records::{AccountView, AssetNamespace, ListQuery, account_key, key_prefix};
 use crate::api::http::params::Params;
 use crate::api::http::policies::decode_record;
-use crate::api::http::{Api, names};
+use crate::api::http::{Api, names, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Decimal, Digest, Number, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -73,15 +73,10 @@ pub(in crate::api::http) struct HoldPage {
     operation_id = "list_accounts",
     tag = "assets",
     params(
-        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
-        ("asset" = String, Path, description = "The asset's name, percent-encoded; `=.` is a dot, and `=..` two"),
+        spec::DottedNamespace, spec::Asset,
         ("owner" = Option<String>, Query, description = "Only the accounts of this owner"),
-        ("after" = Option<String>, Query, pattern = "^([0-9a-f]{2})*(-[0-9]+)?$",
-            description = "The `next` of the previous page; the read continues at the height of that page"),
-        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::After, spec::At,
+        spec::Limit, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The accounts; a short or empty page may still have a `next`", body = AccountPage),
@@ -123,12 +118,9 @@ pub(in crate::api::http) async fn list(
     operation_id = "get_account",
     tag = "assets",
     params(
-        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
-        ("asset" = String, Path, description = "The asset's name, percent-encoded; `=.` is a dot, and `=..` two"),
+        spec::DottedNamespace, spec::Asset,
         ("account" = String, Path, description = "OWNER or OWNER%2FLABEL, percent-encoded"),
-        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::At, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The account", body = AccountAtHeight),
@@ -169,16 +161,11 @@ pub(in crate::api::http) async fn get(
     operation_id = "list_holds",
     tag = "assets",
     params(
-        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
-        ("asset" = String, Path, description = "The asset's name, percent-encoded; `=.` is a dot, and `=..` two"),
+        spec::DottedNamespace, spec::Asset,
         ("owner" = Option<String>, Query, description = "Only the holds that this owner has placed"),
         ("account" = Option<String>, Query, description = "Only the holds with this account as payer or payee"),
-        ("after" = Option<String>, Query, pattern = "^([0-9a-f]{2})*(-[0-9]+)?$",
-            description = "The `next` of the previous page; the read continues at the height of that page"),
-        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::After, spec::At,
+        spec::Limit, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The holds; a short or empty page may still have a `next`", body = HoldPage),

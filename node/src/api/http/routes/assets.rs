@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 use crate::api::http::asset_records::{AccountView, AssetNamespace, AssetView, ListQuery, key_prefix};
 use crate::api::http::params::Params;
 use crate::api::http::policies::{Records, decode_record};
-use crate::api::http::{Api, names};
+use crate::api::http::{Api, names, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::Number;
 use crate::server::problem::Problem;
@@ -53,13 +53,8 @@ pub(in crate::api::http) struct NameMatches {
     operation_id = "list_assets",
     tag = "assets",
     params(
-        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
-        ("after" = Option<String>, Query, pattern = "^([0-9a-f]{2})*(-[0-9]+)?$",
-            description = "The `next` of the previous page; the read continues at the height of that page"),
-        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::DottedNamespace, spec::After,
+        spec::At, spec::Limit, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The assets; a short or empty page may still have a `next`", body = AssetPage),
@@ -94,11 +89,8 @@ pub(in crate::api::http) async fn list(
     operation_id = "get_asset",
     tag = "assets",
     params(
-        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
-        ("asset" = String, Path, description = "The asset's name, percent-encoded; `=.` is a dot, and `=..` two"),
-        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::DottedNamespace, spec::Asset,
+        spec::At, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The asset", body = AssetAtHeight),
@@ -132,9 +124,7 @@ pub(in crate::api::http) async fn get(
     tag = "assets",
     params(
         ("name" = String, Query, description = "The name of an asset, an owner or an account"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::Limit, spec::Consistency,
     ),
     responses((status = 200, description = "The matches, which may be none", body = NameMatches)),
 )]

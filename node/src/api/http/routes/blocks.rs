@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use crate::api::http::block_cache::{BlockSummary, Item};
 use crate::api::http::certificate::CertifiedBy;
 use crate::api::http::params::Params;
-use crate::api::http::{Api, certificate, hash_index};
+use crate::api::http::{Api, certificate, hash_index, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -57,7 +57,7 @@ pub(in crate::api::http) struct BlockView {
     tag = "blocks",
     params(
         ("before" = Option<Number>, Query, description = "Returns only blocks below this height"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
+        spec::Limit,
     ),
     responses(
         (status = 200, description = "Blocks, newest first; a page of large blocks may be shorter than `limit`",

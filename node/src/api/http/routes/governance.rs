@@ -8,8 +8,8 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::state::unexpected_response;
-use crate::api::http::Api;
 use crate::api::http::params::Params;
+use crate::api::http::{Api, spec};
 use crate::api::service::LinkRecords;
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::Number;
@@ -53,10 +53,7 @@ pub(in crate::api::http) struct PolicyView {
     path = "/v1/governance",
     operation_id = "get_governance",
     tag = "network",
-    params(
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
-    ),
+    params(spec::Consistency),
     responses((status = 200, description = "The level and the policies that are in force", body = GovernanceView)),
 )]
 pub(in crate::api::http) async fn get(

@@ -18,7 +18,7 @@ use crate::api::http::block_cache::{CachedBlock, SenderNames};
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::operation::OperationOutline;
 use crate::api::http::params::Params;
-use crate::api::http::{Api, operation};
+use crate::api::http::{Api, operation, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition, format_version, parse_version};
 use crate::server::problem::Problem;
@@ -79,15 +79,12 @@ pub(in crate::api::http) struct HistoryPage {
     operation_id = "get_history",
     tag = "state",
     params(
-        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "The namespace"),
-        ("key" = String, Path, description = "The key as percent-encoded bytes; write a slash as %2F"),
+        spec::Namespace, spec::Key,
         ("after" = Option<String>, Query, pattern = r"^[0-9]+\.[0-9]+(-[0-9]+)?$",
             description = "The `next` of the previous page, or a version as HEIGHT.POSITION"),
         ("at" = Option<Number>, Query, description = "Only versions up to this height; default: all"),
         ("reverse" = Option<bool>, Query, description = "Newest first; repeat it with each `after`"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::Limit, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The versions, with their transactions", body = HistoryPage),

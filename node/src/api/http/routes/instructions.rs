@@ -15,7 +15,7 @@ use crate::api::http::asset_records::AssetNamespace;
 use crate::api::http::explanation::later_issuer;
 use crate::api::http::instruction::InstructionContent;
 use crate::api::http::params::Params;
-use crate::api::http::{Api, names};
+use crate::api::http::{Api, names, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Decimal, Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -52,11 +52,10 @@ pub(in crate::api::http) struct StoredInstruction {
     operation_id = "get_instruction",
     tag = "assets",
     params(
-        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
+        spec::DottedNamespace,
         ("owner" = String, Path, description = "The owner who gave the instruction, percent-encoded"),
         ("id" = String, Path, description = "The id, percent-encoded; `=.` is a dot, and `=..` two"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::Consistency,
     ),
     responses(
         (status = 200, description = "The instruction", body = StoredInstruction),

@@ -22,7 +22,7 @@ use crate::api::http::link_state::{LinkState, RecordQuery};
 use crate::api::http::operation::OperationView;
 use crate::api::http::params::Params;
 use crate::api::http::rule_lists::{RuleMessages, RuleRefusalView};
-use crate::api::http::{Api, explanation};
+use crate::api::http::{Api, explanation, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -114,9 +114,7 @@ pub(in crate::api::http) struct IntentView {
     tag = "intents",
     params(
         ("after" = Option<String>, Query, pattern = "^[0-9a-f/]*$", description = "The `next` of the previous page"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::Limit, spec::Consistency,
     ),
     responses((status = 200, description = "The intents; a short page may still have a `next`", body = IntentPage)),
 )]
@@ -147,8 +145,7 @@ pub(in crate::api::http) async fn list(
     tag = "intents",
     params(
         ("id" = Digest, Path, description = "The intent's id"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::Consistency,
     ),
     responses(
         (status = 200, description = "The intent's status and decision", body = IntentView),

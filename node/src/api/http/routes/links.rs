@@ -6,9 +6,9 @@ use quipu_ledger::link::{CONTACT_PREFIX, Contact, LINK_PREFIX, Link};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::http::Api;
 use crate::api::http::link_state::{LinkState, RecordQuery};
 use crate::api::http::params::Params;
+use crate::api::http::{Api, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{INTERNAL, Problem};
@@ -55,9 +55,7 @@ pub(in crate::api::http) struct LinkedNode {
     tag = "intents",
     params(
         ("after" = Option<String>, Query, pattern = "^[0-9a-f/]*$", description = "The `next` of the previous page"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::Limit, spec::Consistency,
     ),
     responses((status = 200, description = "The links; a short page may still have a `next`", body = LinkPage)),
 )]

@@ -6,8 +6,8 @@ use quipu_ledger::policy::{Owner, Policy};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::http::Api;
 use crate::api::http::params::Params;
+use crate::api::http::{Api, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -35,11 +35,9 @@ pub(in crate::api::http) struct OwnerView {
     operation_id = "get_owner",
     tag = "state",
     params(
-        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
+        spec::DottedNamespace,
         ("key" = String, Path, description = "The key as percent-encoded bytes; `=.` is a dot, and `=..` two"),
-        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::At, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The owner, also of a key that was deleted", body = OwnerView),

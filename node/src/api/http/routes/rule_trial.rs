@@ -21,11 +21,11 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::api::http::Api;
 use crate::api::http::operation::OperationKind;
 use crate::api::http::params::{self, Params};
 use crate::api::http::policies::Records;
 use crate::api::http::rule_lists::RuleRefusalView;
+use crate::api::http::{Api, spec};
 use crate::api::service::{check_served, value_before};
 use crate::server::body::{self, BodyFormat};
 use crate::server::client_limits::MemoryReservation;
@@ -116,10 +116,7 @@ type Leg = (PublicKey, Vec<Operation>);
     path = "/v1/rules/try",
     operation_id = "try_rules",
     tag = "rules",
-    params(
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
-    ),
+    params(spec::Consistency),
     request_body = TrialRequest,
     responses(
         (status = 200, description = "The verdict, and the reads to declare", body = TrialView),

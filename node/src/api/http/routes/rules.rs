@@ -5,9 +5,9 @@ use axum::response::Response;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::http::Api;
 use crate::api::http::params::Params;
 use crate::api::http::rule_lists::RuleView;
+use crate::api::http::{Api, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Number, TransactionPosition};
 use crate::server::problem::Problem;
@@ -34,8 +34,7 @@ pub(in crate::api::http) struct RulesView {
     params(
         ("namespace" = String, Path, description = "The namespace"),
         ("at" = Option<Number>, Query, description = "Reads the rules as they were after this block"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::Consistency,
     ),
     responses(
         (status = 200, description = "The rules; the list is empty if there are none", body = RulesView),

@@ -15,9 +15,9 @@ use serde_bytes::ByteBuf;
 use utoipa::ToSchema;
 
 use super::state::EntryView;
-use crate::api::http::Api;
 use crate::api::http::link_state::{LinkState, MAX_PAGE_BYTES};
 use crate::api::http::params::Params;
+use crate::api::http::{Api, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{NOT_SHARDED, Problem};
@@ -99,11 +99,7 @@ pub(in crate::api::http) struct ShardEntryPage {
     path = "/v1/shards/{namespace}",
     operation_id = "get_shards",
     tag = "shards",
-    params(
-        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
-    ),
+    params(spec::DottedNamespace, spec::Consistency),
     responses(
         (status = 200, description = "The ring, and this ledger's part", body = ShardsView),
         (status = 404, description = "The namespace is not sharded"),
@@ -159,7 +155,7 @@ pub(in crate::api::http) async fn get(
     operation_id = "list_shard_keys",
     tag = "shards",
     params(
-        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
+        spec::DottedNamespace,
         ("prefix" = Option<String>, Query, description = "The prefix of the plain keys, as percent-encoded bytes"),
         ("end" = Option<String>, Query,
             description = "Only keys that sort before this one, in either direction; percent-encoded bytes"),
@@ -168,9 +164,7 @@ pub(in crate::api::http) async fn get(
             description = "Only keys that follow this plain key, which is in hex, such as the `next` of any shard"),
         ("buckets" = Option<String>, Query, pattern = "^[0-9a-f]{1024}$",
             description = "Only the keys in this set of buckets; default: all"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::Limit, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The entries; a short page may still have a `next`", body = ShardEntryPage),

@@ -18,7 +18,7 @@ use utoipa::ToSchema;
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
 use crate::api::http::policies::{is_upgraded, policy_of};
-use crate::api::http::{Api, freshness};
+use crate::api::http::{Api, freshness, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
@@ -69,17 +69,13 @@ pub(in crate::api::http) struct EntryPage {
     operation_id = "list_state",
     tag = "state",
     params(
-        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "The namespace"),
+        spec::Namespace,
         ("prefix" = Option<String>, Query, description = "The key prefix, as percent-encoded bytes"),
         ("end" = Option<String>, Query,
             description = "Only keys that sort before this one, in either direction; percent-encoded bytes"),
         ("reverse" = Option<bool>, Query, description = "Lists the keys in descending order; default false"),
-        ("after" = Option<String>, Query, pattern = "^([0-9a-f]{2})*(-[0-9]+)?$",
-            description = "The `next` of the previous page; the read continues at the height of that page"),
-        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::After, spec::At,
+        spec::Limit, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The entries; a short or empty page may still have a `next`", body = EntryPage),
@@ -132,11 +128,8 @@ pub(in crate::api::http) async fn list(
     operation_id = "get_state",
     tag = "state",
     params(
-        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "The namespace"),
-        ("key" = String, Path, description = "The key as percent-encoded bytes; write a slash as %2F"),
-        ("at" = Option<Number>, Query, description = "Reads the state after this block; default: latest"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::Namespace, spec::Key,
+        spec::At, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The value; raw bytes come with Quipu-Height, Quipu-Version and Quipu-In-Doubt",
@@ -209,8 +202,7 @@ pub(in crate::api::http) async fn get(
     operation_id = "get_proof",
     tag = "state",
     params(
-        ("namespace" = String, Path, pattern = "^[a-z0-9._-]{1,64}$", description = "The namespace"),
-        ("key" = String, Path, description = "The key as percent-encoded bytes; write a slash as %2F"),
+        spec::Namespace, spec::Key,
         ("at" = Option<Number>, Query, description = "Proves the state after this block; default: latest"),
         ("max_age" = Option<u32>, Query, minimum = 0, maximum = 31_536_000,
             description = "Maximum age of the certified block in seconds; a quiet network adds a block. Not with `at`"),

@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use crate::api::http::asset_records::AssetNamespace;
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
-use crate::api::http::{Api, names};
+use crate::api::http::{Api, names, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Decimal, Digest, Number, Text, TransactionPosition, format_version, parse_version};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -69,8 +69,7 @@ pub(in crate::api::http) struct PostingPage {
     operation_id = "get_statement",
     tag = "assets",
     params(
-        ("namespace" = String, Path, pattern = r"^([a-z0-9._-]{1,64}|=\.\.?)$", description = "The namespace"),
-        ("asset" = String, Path, description = "The asset's name, percent-encoded; `=.` is a dot, and `=..` two"),
+        spec::DottedNamespace, spec::Asset,
         ("account" = String, Path, description = "OWNER or OWNER%2FLABEL, percent-encoded"),
         ("after" = Option<String>, Query, pattern = r"^[0-9]+\.[0-9]+(-[0-9]+)?$",
             description = "The `next` of the previous page, or a version as HEIGHT.POSITION"),
@@ -78,9 +77,7 @@ pub(in crate::api::http) struct PostingPage {
         ("since" = Option<Number>, Query, description = "Only from this time on, in milliseconds since the Unix epoch"),
         ("until" = Option<Number>, Query, description = "Only before this time, in milliseconds since the Unix epoch"),
         ("reverse" = Option<bool>, Query, description = "Newest first; repeat it with each `after`"),
-        ("limit" = Option<u32>, Query, minimum = 1, maximum = 1000, description = "Page size; default 100"),
-        ("consistency" = Option<String>, Query, pattern = "^(linearizable|local)$",
-            description = "`linearizable` (default), or `local`, which may be stale"),
+        spec::Limit, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The postings; a short or empty page may still have a `next`", body = PostingPage),
