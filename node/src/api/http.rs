@@ -36,6 +36,7 @@ mod step;
 mod subscriptions;
 pub mod view;
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::Path;
@@ -47,6 +48,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, Method, Uri, header};
 use axum::middleware::from_fn_with_state;
+use axum::response::Response;
 use axum::routing::{get, post};
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::id::NetworkId;
@@ -103,6 +105,9 @@ pub struct HttpNodeInfo {
     pub key: SecretKey,
 }
 
+/// What a route returns.
+type ApiResult = Result<Response, Problem>;
+
 /// A shared handle to the state of all routes.
 #[derive(Clone)]
 struct Api(Arc<ApiState>);
@@ -132,6 +137,14 @@ impl Deref for Api {
 
     fn deref(&self) -> &ApiState {
         &self.0
+    }
+}
+
+impl FromRequestParts<Self> for Api {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(_: &mut Parts, api: &Self) -> Result<Self, Infallible> {
+        Ok(api.clone())
     }
 }
 

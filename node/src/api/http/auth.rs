@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 use axum::middleware::Next;
@@ -264,12 +264,7 @@ fn session_cookies(headers: &HeaderMap) -> Vec<Fingerprint> {
 }
 
 /// Middleware for every request: applies the rate limit and the Host and Origin checks, and adds the security headers.
-pub(super) async fn check_request(
-    State(api): State<Api>,
-    client: ClientAddr,
-    request: Request,
-    next: Next,
-) -> Response {
+pub(super) async fn check_request(api: Api, client: ClientAddr, request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     let checked = api
         .limits
@@ -289,7 +284,7 @@ pub(super) async fn check_request(
 }
 
 /// Middleware for the routes that serve ledger data: requires a token or a session, if the listener uses tokens.
-pub(super) async fn require_token(State(api): State<Api>, mut request: Request, next: Next) -> Response {
+pub(super) async fn require_token(api: Api, mut request: Request, next: Next) -> Response {
     match api.access.check_token(request.headers()) {
         Ok(grant) => {
             request.extensions_mut().insert(grant);

@@ -1,7 +1,5 @@
 //! Routes for the accounts of an asset: their balances, and their open holds.
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_client::protocol::Entry;
 use quipu_ledger::asset::{self, OpenHold, RecordKey};
 use serde::Serialize;
@@ -10,7 +8,7 @@ use utoipa::ToSchema;
 use crate::api::http::asset_records::{AccountView, AssetNamespace, ListQuery, account_key, key_prefix};
 use crate::api::http::params::Params;
 use crate::api::http::policies::decode_record;
-use crate::api::http::{Api, names, spec};
+use crate::api::http::{Api, ApiResult, names, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Decimal, Digest, Number, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -83,11 +81,7 @@ pub(in crate::api::http) struct HoldPage {
         (status = 404, description = "There is no such asset, or this node lacks that height"),
     ),
 )]
-pub(in crate::api::http) async fn list(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
     let (owner, query) = (params.take_bytes("owner")?, ListQuery::from_params(&api, &mut params)?);
     params.reject_unknown()?;
@@ -127,11 +121,7 @@ pub(in crate::api::http) async fn list(
         (status = 404, description = "There is no such account, or this node lacks that height"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
     let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
     params.reject_unknown()?;
@@ -172,11 +162,7 @@ pub(in crate::api::http) async fn get(
         (status = 404, description = "There is no such asset, or this node lacks that height"),
     ),
 )]
-pub(in crate::api::http) async fn holds(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn holds(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
     let (owner, account) = (params.take_bytes("owner")?, params.take_bytes("account")?);
     let query = ListQuery::from_params(&api, &mut params)?;

@@ -1,7 +1,5 @@
 //! Routes for assets: those of a namespace, one by name, and the search for assets and accounts.
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_ledger::asset::{Account, RecordKey};
 use quipu_ledger::policy::{Name, Policy};
 use serde::Serialize;
@@ -10,7 +8,7 @@ use utoipa::ToSchema;
 use crate::api::http::asset_records::{AccountView, AssetNamespace, AssetView, ListQuery, key_prefix};
 use crate::api::http::params::Params;
 use crate::api::http::policies::{Records, decode_record};
-use crate::api::http::{Api, names, spec};
+use crate::api::http::{Api, ApiResult, names, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::Number;
 use crate::server::problem::Problem;
@@ -61,11 +59,7 @@ pub(in crate::api::http) struct NameMatches {
         (status = 404, description = "The namespace has no assets policy, or this node lacks that height"),
     ),
 )]
-pub(in crate::api::http) async fn list(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, query) = (params.dotted_namespace(2)?, ListQuery::from_params(&api, &mut params)?);
     params.reject_unknown()?;
     let namespace = AssetNamespace::open(&api, namespace, query.cursor.at, query.consistency).await?;
@@ -97,11 +91,7 @@ pub(in crate::api::http) async fn list(
         (status = 404, description = "There is no such asset, or this node lacks that height"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
     let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
     params.reject_unknown()?;
@@ -128,11 +118,7 @@ pub(in crate::api::http) async fn get(
     ),
     responses((status = 200, description = "The matches, which may be none", body = NameMatches)),
 )]
-pub(in crate::api::http) async fn find(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn find(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (name, limit, consistency) = (
         params.take_bytes("name")?,
         params.take_limit()?,

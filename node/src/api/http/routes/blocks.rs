@@ -2,8 +2,6 @@
 //!
 //! Invariant: only executed blocks are served, so each has the outcomes of its transactions.
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_client::protocol::Consistency;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
@@ -13,7 +11,7 @@ use utoipa::ToSchema;
 use crate::api::http::block_cache::{BlockSummary, Item};
 use crate::api::http::certificate::CertifiedBy;
 use crate::api::http::params::Params;
-use crate::api::http::{Api, certificate, hash_index, spec};
+use crate::api::http::{Api, ApiResult, certificate, hash_index, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -65,11 +63,7 @@ pub(in crate::api::http) struct BlockView {
         (status = 404, description = "This node has pruned these blocks or has not fetched them yet"),
     ),
 )]
-pub(in crate::api::http) async fn list(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (before, limit) = (params.take_parsed::<Height>("before")?, params.take_limit()?);
     params.reject_unknown()?;
     let mut newest = api.executed_height();
@@ -123,11 +117,7 @@ pub(in crate::api::http) async fn list(
         (status = 404, description = "This node has not executed the block, or no longer has it"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, params: Params) -> ApiResult {
     params.reject_unknown()?;
     let newest = api.executed_height();
     let height = match params.segment(2, "block")? {

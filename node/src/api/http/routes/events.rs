@@ -13,9 +13,8 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::{Body, Bytes};
-use axum::extract::State;
 use axum::http::{HeaderMap, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse as _;
 use futures_util::StreamExt as _;
 use quipu_crypto::id::Height;
 use serde::Serialize;
@@ -23,11 +22,11 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use crate::api::http::Api;
 use crate::api::http::block_cache::CachedBlock;
 use crate::api::http::event_filter::EventFilter;
 use crate::api::http::params::Params;
 use crate::api::http::subscriptions::Subscription;
+use crate::api::http::{Api, ApiResult};
 use crate::server::client_limits::{ClientAddr, SMALL_BODY_BYTES};
 use crate::server::credentials::AccessGrant;
 use crate::server::json::{Number, parse_version};
@@ -83,12 +82,12 @@ enum EventKinds {
     ),
 )]
 pub(in crate::api::http) async fn follow(
-    State(api): State<Api>,
+    api: Api,
     client: ClientAddr,
     Extension(grant): Extension<AccessGrant>,
     mut params: Params,
     headers: HeaderMap,
-) -> Result<Response, Problem> {
+) -> ApiResult {
     let from = params.take_parsed::<Height>("from")?.map(EventCursor::from);
     let filter = EventFilter::from_params(&api, &mut params).await?;
     let choices = [

@@ -1,7 +1,5 @@
 //! The route for the chain's protocol level and its policies.
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_client::protocol::{ChainGovernance, Consistency, ExtendedRequestBody, ExtendedResponseBody, ResponseBody};
 use quipu_ledger::governance::Level;
 use serde::Serialize;
@@ -9,7 +7,7 @@ use utoipa::ToSchema;
 
 use super::state::unexpected_response;
 use crate::api::http::params::Params;
-use crate::api::http::{Api, spec};
+use crate::api::http::{Api, ApiResult, spec};
 use crate::api::service::LinkRecords;
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::Number;
@@ -56,11 +54,7 @@ pub(in crate::api::http) struct PolicyView {
     params(spec::Consistency),
     responses((status = 200, description = "The level and the policies that are in force", body = GovernanceView)),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     let governance = api.governance(consistency).await?;

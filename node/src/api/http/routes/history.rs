@@ -3,8 +3,6 @@
 //! Each version costs a read of its whole block. A page is therefore built in batches, and ends early once it has read
 //! or listed too much, or has waited too long for the archive.
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_client::protocol::{Consistency, ResponseBody, Unavailable, VersionEntry};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::key::PublicKey;
@@ -18,7 +16,7 @@ use crate::api::http::block_cache::{CachedBlock, SenderNames};
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::operation::OperationOutline;
 use crate::api::http::params::Params;
-use crate::api::http::{Api, operation, spec};
+use crate::api::http::{Api, ApiResult, operation, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition, format_version, parse_version};
 use crate::server::problem::Problem;
@@ -91,11 +89,7 @@ pub(in crate::api::http) struct HistoryPage {
         (status = 404, description = "This node has pruned the required blocks or has not fetched them yet"),
     ),
 )]
-pub(in crate::api::http) async fn history(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn history(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, key) = (params.namespace(2)?, params.segment(3, "key")?.to_vec());
     let cursor = PageCursor::from_params(&mut params, parse_version)?;
     let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);

@@ -1,7 +1,5 @@
 //! The route that finds the instruction that has used an id.
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_ledger::asset::{self, Amount, AssetAction, Instruction, InstructionId, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::step::is_step;
@@ -15,7 +13,7 @@ use crate::api::http::asset_records::AssetNamespace;
 use crate::api::http::explanation::later_issuer;
 use crate::api::http::instruction::InstructionContent;
 use crate::api::http::params::Params;
-use crate::api::http::{Api, names, spec};
+use crate::api::http::{Api, ApiResult, names, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Decimal, Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -62,11 +60,7 @@ pub(in crate::api::http) struct StoredInstruction {
         (status = 404, description = "The owner has not used this id, or the namespace has no assets policy"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, id) = (params.dotted_namespace(2)?, params.name(4, "id")?);
     let consistency = params.take_consistency()?;
     params.reject_unknown()?;

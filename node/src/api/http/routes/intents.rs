@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_ledger::asset::{self, RecordKey};
 use quipu_ledger::governance::Governance;
 use quipu_ledger::intent::{
@@ -22,7 +20,7 @@ use crate::api::http::link_state::{LinkState, RecordQuery};
 use crate::api::http::operation::OperationView;
 use crate::api::http::params::Params;
 use crate::api::http::rule_lists::{RuleMessages, RuleRefusalView};
-use crate::api::http::{Api, explanation, spec};
+use crate::api::http::{Api, ApiResult, explanation, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -118,11 +116,7 @@ pub(in crate::api::http) struct IntentView {
     ),
     responses((status = 200, description = "The intents; a short page may still have a `next`", body = IntentPage)),
 )]
-pub(in crate::api::http) async fn list(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let query = RecordQuery::from_params(&mut params)?;
     let state = LinkState::open(&api, query.consistency).await?;
     let (open, next) = state.list(OPEN_PREFIX, &query, SignedIntent::decode)?;
@@ -152,11 +146,7 @@ pub(in crate::api::http) async fn list(
         (status = 404, description = "This ledger has not prepared, refused or decided the intent"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (id, consistency): (IntentId, _) = (params.parse_segment(2, "id")?, params.take_consistency()?);
     params.reject_unknown()?;
     let state = LinkState::open(&api, consistency).await?;

@@ -1,14 +1,12 @@
 //! The route that lists the ledgers to which this one is linked.
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_ledger::link::{CONTACT_PREFIX, Contact, LINK_PREFIX, Link};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::link_state::{LinkState, RecordQuery};
 use crate::api::http::params::Params;
-use crate::api::http::{Api, spec};
+use crate::api::http::{Api, ApiResult, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{INTERNAL, Problem};
@@ -59,11 +57,7 @@ pub(in crate::api::http) struct LinkedNode {
     ),
     responses((status = 200, description = "The links; a short page may still have a `next`", body = LinkPage)),
 )]
-pub(in crate::api::http) async fn list(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let query = RecordQuery::from_params(&mut params)?;
     let state = LinkState::open(&api, query.consistency).await?;
     let (contacts, next) = state.list(CONTACT_PREFIX, &query, Contact::decode)?;

@@ -1,14 +1,13 @@
 //! Login and logout routes, with which a web page exchanges a token for a session cookie.
 
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse as _;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use crate::api::http::Api;
 use crate::api::http::params::Params;
+use crate::api::http::{Api, ApiResult};
 use crate::server::body::{self, BodyFormat};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::problem::{Problem, WRONG_MEDIA_TYPE};
@@ -41,12 +40,12 @@ pub(in crate::api::http) struct Login {
     security(()),
 )]
 pub(in crate::api::http) async fn log_in(
-    State(api): State<Api>,
+    api: Api,
     mut memory: MemoryReservation,
     params: Params,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Problem> {
+) -> ApiResult {
     params.reject_unknown()?;
     if body::body_format(&headers)? != BodyFormat::Json {
         return Err(Problem::new(
@@ -70,11 +69,7 @@ pub(in crate::api::http) async fn log_in(
     responses((status = 204, description = "The session has ended and its cookie is deleted")),
     security(()),
 )]
-pub(in crate::api::http) async fn log_out(
-    State(api): State<Api>,
-    params: Params,
-    headers: HeaderMap,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn log_out(api: Api, params: Params, headers: HeaderMap) -> ApiResult {
     params.reject_unknown()?;
     let cookie = api.access.log_out(&headers);
     Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())

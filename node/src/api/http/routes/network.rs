@@ -6,8 +6,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_client::protocol::{
     ChainGovernance, ClockStatus, Consistency, DiskStatus, LinkTable, MisbehavingNode, NodeLinks, NodeStatus,
     RequestBody, ResponseBody,
@@ -25,10 +23,10 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use utoipa::ToSchema;
 
-use crate::api::http::Api;
 use crate::api::http::block_cache::node_name;
 use crate::api::http::params::Params;
 use crate::api::http::policies::is_upgraded;
+use crate::api::http::{Api, ApiResult};
 use crate::membership::CurrentMembership;
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
@@ -197,11 +195,7 @@ pub(in crate::api::http) struct AccusedView {
     tag = "network",
     responses((status = 200, description = "The current membership (a linearizable read)", body = NetworkView)),
 )]
-pub(in crate::api::http) async fn network(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn network(api: Api, memory: MemoryReservation, params: Params) -> ApiResult {
     params.reject_unknown()?;
     let ResponseBody::Block { block: Some(block), .. } = api.call(RequestBody::Membership).await? else {
         return Err(Problem::new(
@@ -263,11 +257,7 @@ pub(in crate::api::http) async fn network(
     tag = "network",
     responses((status = 200, description = "The status that this node reports", body = StatusView)),
 )]
-pub(in crate::api::http) async fn status(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn status(api: Api, memory: MemoryReservation, params: Params) -> ApiResult {
     params.reject_unknown()?;
     let (status, members) = (api.service.status.get(), api.service.members.now());
     let view = StatusView::new(&status, Some(&members));
@@ -282,11 +272,7 @@ pub(in crate::api::http) async fn status(
     tag = "network",
     responses((status = 200, description = "Each node's own report, cached for one second", body = NodesView)),
 )]
-pub(in crate::api::http) async fn nodes(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn nodes(api: Api, memory: MemoryReservation, params: Params) -> ApiResult {
     params.reject_unknown()?;
     let (own, members) = (api.service.status.get(), api.service.members.now());
     let others = api

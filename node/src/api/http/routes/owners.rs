@@ -1,13 +1,11 @@
 //! The route that reads the owner of a key in an owned namespace.
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_ledger::policy::{Owner, Policy};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::params::Params;
-use crate::api::http::{Api, spec};
+use crate::api::http::{Api, ApiResult, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -44,11 +42,7 @@ pub(in crate::api::http) struct OwnerView {
         (status = 404, description = "The key has no owner, the namespace is not owned, or the node lacks that height"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, key) = (params.dotted_namespace(2)?, params.dotted_key()?);
     let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
     params.reject_unknown()?;

@@ -7,9 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::HeaderMap;
-use axum::response::Response;
 use quipu_client::protocol::{Rejection, Unavailable};
 use quipu_client::rules::{MAX_LOADED_BYTES, RulesError};
 use quipu_crypto::key::PublicKey;
@@ -25,7 +23,7 @@ use crate::api::http::operation::OperationKind;
 use crate::api::http::params::{self, Params};
 use crate::api::http::policies::Records;
 use crate::api::http::rule_lists::RuleRefusalView;
-use crate::api::http::{Api, spec};
+use crate::api::http::{Api, ApiResult, spec};
 use crate::api::service::{check_served, value_before};
 use crate::server::body::{self, BodyFormat};
 use crate::server::client_limits::MemoryReservation;
@@ -125,12 +123,12 @@ type Leg = (PublicKey, Vec<Operation>);
     ),
 )]
 pub(in crate::api::http) async fn post(
-    State(api): State<Api>,
+    api: Api,
     mut memory: MemoryReservation,
     mut params: Params,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Problem> {
+) -> ApiResult {
     let consistency = params.take_consistency()?;
     params.reject_unknown()?;
     if body::body_format(&headers)? != BodyFormat::Json {

@@ -1,16 +1,13 @@
 //! The route for the application rules of a namespace.
 
-use axum::extract::State;
-use axum::response::Response;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::params::Params;
 use crate::api::http::rule_lists::RuleView;
-use crate::api::http::{Api, spec};
+use crate::api::http::{Api, ApiResult, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Number, TransactionPosition};
-use crate::server::problem::Problem;
 
 /// The rules of a namespace at one height.
 #[derive(Debug, Serialize, ToSchema)]
@@ -41,11 +38,7 @@ pub(in crate::api::http) struct RulesView {
         (status = 404, description = "This node lacks the history for `at`"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, at) = (params.dotted_namespace(2)?, params.take_parsed("at")?);
     let consistency = params.take_consistency()?;
     params.reject_unknown()?;

@@ -3,16 +3,14 @@
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_crypto::id::TransactionId;
 use quipu_ledger::store::schema::{Family, decode_id};
 use quipu_ledger::store::{Store, StoreError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::http::Api;
 use crate::api::http::params::Params;
+use crate::api::http::{Api, ApiResult};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::Digest;
 use crate::server::problem::Problem;
@@ -62,11 +60,7 @@ impl FromStr for IdRange {
     ),
     responses((status = 200, description = "The matching ids, which may be none", body = IdPage)),
 )]
-pub(in crate::api::http) async fn by_id_prefix(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn by_id_prefix(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (range, limit) = (params.take_parsed::<IdRange>("prefix")?, params.take_limit()?);
     params.reject_unknown()?;
     let range = range.ok_or_else(|| Problem::invalid("'prefix' is missing: give the beginning of a transaction id"))?;

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_client::protocol::Entry;
 use quipu_ledger::codec;
 use quipu_ledger::link::Contact;
@@ -17,7 +15,7 @@ use utoipa::ToSchema;
 use super::state::EntryView;
 use crate::api::http::link_state::{LinkState, MAX_PAGE_BYTES};
 use crate::api::http::params::Params;
-use crate::api::http::{Api, spec};
+use crate::api::http::{Api, ApiResult, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
 use crate::server::problem::{NOT_SHARDED, Problem};
@@ -105,11 +103,7 @@ pub(in crate::api::http) struct ShardEntryPage {
         (status = 404, description = "The namespace is not sharded"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, consistency) = (params.dotted_namespace(2)?, params.take_consistency()?);
     params.reject_unknown()?;
     let state = LinkState::open(&api, consistency).await?;
@@ -171,11 +165,7 @@ pub(in crate::api::http) async fn get(
         (status = 404, description = "The namespace is not sharded"),
     ),
 )]
-pub(in crate::api::http) async fn keys(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn keys(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let namespace = params.dotted_namespace(2)?;
     let mut range = KeyRange::new(namespace.clone(), params.take_bytes("prefix")?.unwrap_or_default());
     range.end = params.take_bytes("end")?;

@@ -2,8 +2,6 @@
 //!
 //! Reads are linearizable unless the request has `consistency=local`.
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_client::protocol::{Consistency, Entry, ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
 use quipu_ledger::governance::{Level, SYSTEM_NAMESPACE};
@@ -18,7 +16,7 @@ use utoipa::ToSchema;
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
 use crate::api::http::policies::{is_upgraded, policy_of};
-use crate::api::http::{Api, freshness, spec};
+use crate::api::http::{Api, ApiResult, freshness, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
@@ -82,11 +80,7 @@ pub(in crate::api::http) struct EntryPage {
         (status = 404, description = "This node has pruned the required blocks or has not fetched them yet"),
     ),
 )]
-pub(in crate::api::http) async fn list(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let namespace = params.namespace(2)?;
     let cursor = PageCursor::from_params(&mut params, |key| hex::decode(key).ok())?;
     let mut range = KeyRange::new(namespace.clone(), params.take_bytes("prefix")?.unwrap_or_default());
@@ -141,11 +135,7 @@ pub(in crate::api::http) async fn list(
         (status = 409, description = "The namespace is sharded, and this ledger does not serve the key's bucket"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, key) = (params.namespace(2)?, params.segment(3, "key")?.to_vec());
     let (at, consistency) = (params.take_parsed("at")?, params.take_consistency()?);
     params.reject_unknown()?;
@@ -213,11 +203,7 @@ pub(in crate::api::http) async fn get(
         (status = 409, description = "The state is not certified yet; retry"),
     ),
 )]
-pub(in crate::api::http) async fn proof(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn proof(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let key = StateKey::new(&params.namespace(2)?, params.segment(3, "key")?);
     let at: Option<Height> = params.take_parsed("at")?;
     let max_age = freshness::take_max_age(&mut params)?;

@@ -1,7 +1,5 @@
 //! The route that lists the postings of an account, with its running balance.
 
-use axum::extract::State;
-use axum::response::Response;
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::asset::{Decimals, Posting, StatementFilter, StatementLine};
 use quipu_ledger::membership::Membership;
@@ -11,7 +9,7 @@ use utoipa::ToSchema;
 use crate::api::http::asset_records::AssetNamespace;
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
-use crate::api::http::{Api, names, spec};
+use crate::api::http::{Api, ApiResult, names, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Decimal, Digest, Number, Text, TransactionPosition, format_version, parse_version};
 use crate::server::problem::{NOT_FOUND, Problem};
@@ -84,11 +82,7 @@ pub(in crate::api::http) struct PostingPage {
         (status = 404, description = "There is no such account, or this node lacks that part of its history"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, asset) = (params.dotted_namespace(2)?, params.name(3, "asset")?);
     let cursor = PageCursor::from_params(&mut params, parse_version)?;
     let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);

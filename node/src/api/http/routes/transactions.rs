@@ -7,9 +7,8 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::IntoResponse as _;
 use base64ct::{Base64, Encoding as _};
 use quipu_client::protocol::{Rejection, RequestBody, ResponseBody, TransactionStatus};
 use quipu_crypto::id::{Height, TransactionId};
@@ -24,7 +23,7 @@ use crate::api::http::block_cache::{Transaction, TransactionResult};
 use crate::api::http::explanation::{self, Explanation};
 use crate::api::http::params::Params;
 use crate::api::http::policies::is_upgraded;
-use crate::api::http::{Api, freshness};
+use crate::api::http::{Api, ApiResult, freshness};
 use crate::mempool::admission;
 use crate::protocol::responder::Responder;
 use crate::server::body::{self, BodyFormat};
@@ -107,13 +106,13 @@ enum PendingStatus {
     ),
 )]
 pub(in crate::api::http) async fn submit(
-    State(api): State<Api>,
+    api: Api,
     client: ClientAddr,
     mut memory: MemoryReservation,
     mut params: Params,
     headers: HeaderMap,
     body: Body,
-) -> Result<Response, Problem> {
+) -> ApiResult {
     let (wait, deadline) = (
         params
             .take_choice("wait", &WAIT_LEVELS)?
@@ -186,11 +185,7 @@ pub(in crate::api::http) async fn submit(
         (status = 404, description = "The transaction is not in any block that this node has executed"),
     ),
 )]
-pub(in crate::api::http) async fn get(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let id = TransactionId(params.parse_segment(2, "id")?);
     let (wait, deadline) = (
         params.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(WaitLevel::Nothing),
@@ -236,11 +231,7 @@ pub(in crate::api::http) async fn get(
         (status = 409, description = "The outcome is not certified yet; retry"),
     ),
 )]
-pub(in crate::api::http) async fn receipt(
-    State(api): State<Api>,
-    memory: MemoryReservation,
-    mut params: Params,
-) -> Result<Response, Problem> {
+pub(in crate::api::http) async fn receipt(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let id = TransactionId(params.parse_segment(2, "id")?);
     let max_age = freshness::take_max_age(&mut params)?;
     let newest = params.take_parsed("newest")?.unwrap_or(false) || max_age.is_some();
