@@ -72,82 +72,31 @@ impl Serialize for Digest {
     }
 }
 
-impl From<u64> for Number {
-    fn from(number: u64) -> Self {
-        Self(number)
-    }
+/// Implements `From` for each of several source types.
+macro_rules! conversions {
+    ($($source:ty => $target:ident: |$value:ident| $inner:expr;)*) => {$(
+        impl From<$source> for $target {
+            fn from($value: $source) -> Self {
+                Self($inner)
+            }
+        }
+    )*};
 }
 
-impl From<u32> for Number {
-    fn from(number: u32) -> Self {
-        Self(number.into())
-    }
-}
-
-impl From<usize> for Number {
-    fn from(number: usize) -> Self {
-        Self(u64::try_from(number).unwrap_or(u64::MAX))
-    }
-}
-
-impl From<Height> for Number {
-    fn from(height: Height) -> Self {
-        Self(height.get())
-    }
-}
-
-impl From<Term> for Number {
-    fn from(term: Term) -> Self {
-        Self(term.get())
-    }
-}
-
-impl From<TimeMs> for Number {
-    fn from(time: TimeMs) -> Self {
-        Self(time.get())
-    }
-}
-
-impl From<Slot> for Number {
-    fn from(slot: Slot) -> Self {
-        Self(slot.0.into())
-    }
-}
-
-impl From<Decimals> for Number {
-    fn from(decimals: Decimals) -> Self {
-        Self(decimals.places().into())
-    }
-}
-
-impl From<Hash> for Digest {
-    fn from(hash: Hash) -> Self {
-        Self(*hash.as_bytes())
-    }
-}
-
-impl From<TransactionId> for Digest {
-    fn from(id: TransactionId) -> Self {
-        id.0.into()
-    }
-}
-
-impl From<IntentId> for Digest {
-    fn from(id: IntentId) -> Self {
-        id.0.into()
-    }
-}
-
-impl From<NetworkId> for Digest {
-    fn from(id: NetworkId) -> Self {
-        id.0.into()
-    }
-}
-
-impl From<PublicKey> for Digest {
-    fn from(key: PublicKey) -> Self {
-        Self(*key.as_bytes())
-    }
+conversions! {
+    u64 => Number: |number| number;
+    u32 => Number: |number| number.into();
+    usize => Number: |number| u64::try_from(number).unwrap_or(u64::MAX);
+    Height => Number: |height| height.get();
+    Term => Number: |term| term.get();
+    TimeMs => Number: |time| time.get();
+    Slot => Number: |slot| slot.0.into();
+    Decimals => Number: |decimals| decimals.places().into();
+    Hash => Digest: |hash| *hash.as_bytes();
+    TransactionId => Digest: |id| *id.0.as_bytes();
+    IntentId => Digest: |id| *id.0.as_bytes();
+    NetworkId => Digest: |id| *id.0.as_bytes();
+    PublicKey => Digest: |key| *key.as_bytes();
 }
 
 impl From<&[u8]> for Text {
