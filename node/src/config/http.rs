@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_can_reach_needs_tls_and_a_token() {
+    fn a_public_listener_needs_tls_and_a_token() {
         let tls = Some(Tls {
             certificate: "a".into(),
             key: "b".into(),

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_speaks_of_a_write_leaves_when_that_is_durable_and_in_its_order() {
+    fn held_messages_are_released_in_order_once_their_write_is_durable() {
         let mut gate = DurabilityBarrier::default();
         assert_eq!(gate.pass_or_hold(None, "a contact"), Some("a contact"));
         for (after, message) in [(1, "vote"), (1, "hello"), (2, "accepted"), (4, "accepted later")] {

@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn who_would_wait_too_long_is_told_so_while_there_is_room_and_let_in_again_when_it_goes_faster() {
+    fn a_long_expected_wait_refuses_senders_until_the_queue_drains_faster() {
         let (door, inside) = opened();
         door.queue.lock().drain_rate.nanos = 10_000_000;
         let let_in = |seed| {
@@ -470,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn who_floods_the_door_over_http_keeps_out_neither_members_nor_other_callers() {
+    fn an_http_flood_blocks_neither_members_nor_other_addresses() {
         let (door, _inside) = opened();
         let from = |address: [u8; 4]| {
             let (answer, answered) = oneshot::channel();
@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_still_let_in_when_every_door_is_gone() {
+    fn queued_transactions_are_delivered_after_all_senders_are_dropped() {
         let (door, inside) = opened();
         forward(&door, 1, 1, 1);
         drop(door);
@@ -540,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_when_the_admitter_ends_is_told_at_once_and_so_is_who_comes_later() {
+    fn queued_and_later_submissions_are_refused_once_the_receiver_is_dropped() {
         let (door, inside) = opened();
         let mut waiting = offer(&door, key(1), vec![1; 100]);
         drop(inside);

@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     #[should_panic = "a sender that releases capacity has acquired some"]
-    fn who_holds_nothing_gives_nothing_back() {
+    fn a_sender_cannot_release_a_quota_that_it_does_not_hold() {
         let mut shares = Quotas::new(LIMIT);
         shares.acquire(1, 100);
         shares.release(&2, 100);

@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_first_is_sent_again_first_whatever_its_id() {
+    fn transactions_are_resent_in_order_of_arrival() {
         let mut waiting = PendingTransactions::default();
         let came: Vec<_> = (0..40).map(|nonce| transaction(nonce, 10)).collect();
         for (ticket, transaction) in (0..).zip(&came) {

@@ -125,7 +125,7 @@ mod tests {
     use crate::sync::peer_set::tests::{Manner, World, honest};
 
     #[test]
-    fn who_lacks_what_the_leader_has_pruned_is_lost_whatever_others_have_or_claim() {
+    fn a_node_needs_a_snapshot_if_the_leader_has_pruned_its_next_block() {
         let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
         let own = chain.begun(&dir.path().join("data"), Height(20));
         let next = chain.store.backfill_blocks(Height(21), Height(21), 1).unwrap();

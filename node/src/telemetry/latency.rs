@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_for_ever_is_counted_in_the_last_bucket() {
+    fn the_longest_duration_falls_in_the_last_bucket() {
         assert_eq!(bucket_index(u64::MAX), BUCKETS - 1);
         assert!(
             bucket_upper_bound(BUCKETS - 2) > 100_000_000,

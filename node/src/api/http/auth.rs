@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn what_all_may_see_is_changed_from_this_machine_or_with_a_token_and_by_no_web_page() {
+    fn a_write_needs_a_token_or_a_local_caller_that_is_not_a_web_page() {
         let guard = guard();
         let who = |from: &str, headers: &[(HeaderName, &str)]| {
             let visitor = ClientAddr::from(from.parse::<IpAddr>().unwrap());

@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_understood_is_never_ignored() {
+    async fn invalid_repeated_and_unknown_parameters_are_errors() {
         assert!(asked("/a%2").await.is_err());
         assert!(asked("/a?b=%zz").await.is_err());
         let mut twice = asked("/a?limit=1&limit=2").await.unwrap();

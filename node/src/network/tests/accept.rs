@@ -130,7 +130,7 @@ async fn a_preamble_of_another_network_version_or_node_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_no_frame_closes_the_session() {
+async fn an_invalid_frame_closes_the_session() {
     let mut node = node();
     let announced = u32::try_from(MAX_PEER_FRAME_BYTES + 1).unwrap().to_be_bytes();
     let mut trailing = framed(&clock(1)).to_vec();
@@ -162,7 +162,7 @@ async fn the_newer_connection_of_a_peer_replaces_the_older() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_leaves_the_directory_is_closed() {
+async fn a_key_that_leaves_the_directory_is_disconnected() {
     let (mut one, first, mut two, second) = pair().await;
     let mut changed = two.address();
     changed.key = key(77).public();

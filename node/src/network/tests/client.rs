@@ -348,7 +348,7 @@ fn led_by(leader: Slot) -> ResponseBody {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_had_to_go_elsewhere_comes_back_to_the_leader() {
+async fn a_client_returns_to_the_leader_after_a_failover() {
     let leader = scripted(1, vec![ResponseBody::Unavailable(Unavailable::NoLeader)]);
     let other = scripted(2, vec![executed(), led_by(Slot(1)), executed()]);
     let client = client(&[&leader, &other]);
@@ -443,7 +443,7 @@ async fn bound() -> Arc<tokio::net::UdpSocket> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_leads_far_away_gets_all_transactions_soon_though_another_is_connected_at_once() {
+async fn a_client_prefers_a_distant_leader_to_a_follower_that_connects_first() {
     let [leader, other] = [1, 2].map(|slot| node(slot, Arc::new(Slow)));
     let far = Endpoint {
         address: slow_way(leader.address().address.parse().unwrap(), Duration::from_millis(90)).await,
@@ -516,7 +516,7 @@ async fn a_refusal_is_final_only_where_no_other_node_may_have_taken_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_never_left_is_not_unresolved() {
+async fn a_transaction_that_was_never_sent_is_not_unresolved() {
     let one = node(1, Arc::new(Echo));
     let client = client(&[&one]);
     one.kill().await;

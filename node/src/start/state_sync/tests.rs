@@ -125,7 +125,7 @@ fn the_first_status_after_state_sync_shows_the_backfill_the_evidence_and_the_fre
 }
 
 #[test]
-fn who_takes_over_for_a_silent_liar_does_not_answer_for_what_that_has_sent() {
+fn an_honest_peer_is_not_banned_for_the_data_of_the_peer_before_it() {
     // The liar alters the latest block's results, which only the next block can expose. Then it stops responding.
     let lied = Cell::new(false);
     let liar: Manner<'_> = Box::new(|wanted, answer| match (wanted, answer) {
