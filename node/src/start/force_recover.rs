@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::change_request::RequestFile;
-use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody};
+use quipu_client::protocol::NodeStatus;
 use quipu_client::{Client, ClientSettings, Endpoint, SeedNode};
 use quipu_consensus::message::Watermark;
 use quipu_consensus::quorum;
@@ -360,9 +360,8 @@ async fn probe_peer(node: Node, contacts: Vec<SeedNode>, key: SecretKey) -> Prob
     if let Ok(client) = Client::with_contacts(vec![Endpoint::from(&node)], &contacts, &key, ClientSettings::default()) {
         // A slow resolver must not make a running node look lost.
         client.resolve_names().await;
-        if let Ok(ResponseBody::Status(reported)) = client.call(RequestBody::Status, STATUS_TIMEOUT).await {
-            status = Some(reported).filter(|reported| reported.slot == node.slot);
-        }
+        let reported = client.reader(STATUS_TIMEOUT).status().await.ok();
+        status = reported.filter(|reported| reported.slot == node.slot).map(Box::new);
         client.close().await;
     }
     ProbedPeer { node, status }

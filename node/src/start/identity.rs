@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::id::Height;
 use quipu_crypto::key::SecretKey;
@@ -173,20 +172,12 @@ async fn fetch_membership(prepared: &PreparedNode, trusted: Option<&Block>, key:
         .without(prepared.incarnation);
     let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
     let fetch = async {
-        let last = fetch_block(&client, None).await?;
-        let height = last.header().membership;
-        let membership_block = fetch_block(&client, Some(height)).await?;
-        let membership = Arc::new(membership_block.membership()?.clone());
+        let reader = client.reader(REQUEST_TIMEOUT);
+        let height = reader.last_block().await.ok()?.block().header().membership;
+        let membership = Arc::new(reader.block(height).await.ok()?.block().membership()?.clone());
         Some(MembershipAt { height, membership })
     };
     let reported = fetch.await;
     client.close().await;
     reported
-}
-
-async fn fetch_block(client: &Client, height: Option<Height>) -> Option<Block> {
-    match client.call(RequestBody::Block { height }, REQUEST_TIMEOUT).await {
-        Ok(ResponseBody::Block { block, .. }) => Block::decode(&block?).ok(),
-        _ => None,
-    }
 }

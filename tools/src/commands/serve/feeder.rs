@@ -11,12 +11,10 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::{select_ok, try_join_all};
 use parking_lot::Mutex;
-use quipu_client::Client;
-use quipu_client::protocol::RequestBody;
 use quipu_client::transport::tls::TlsIdentity;
 use quipu_client::witness::{FeedError, Feeder, WitnessCallError, WitnessConnection};
+use quipu_client::{Client, ReadError};
 use quipu_crypto::id::Height;
-use quipu_ledger::block::Block;
 use quipu_ledger::membership::Node;
 use quipu_node::server::Shutdown;
 use serde::Serialize;
@@ -29,7 +27,6 @@ use crate::commands::audit::witness::{FORK_HINT, OTHER_POLICY_HINT, read_policy,
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::to_json;
-use crate::rpc::block::decode_block_response;
 use crate::session::{READ_TIMEOUT, Session};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -137,22 +134,18 @@ impl Feed {
             )
         };
         // This fails with a precise error if the nodes are down or refuse the key.
-        session.call(RequestBody::Status, timeout).await?;
+        let reader = session.client.reader(timeout);
+        reader.status().await?;
         let proof = session.client.certification(Height::ZERO, timeout).await;
         let in_force = proof.map_err(|error| unproven(&error))?.in_force;
         let block = match in_force.height {
-            Height::ZERO => Some(session.genesis.block()),
-            height => {
-                let response = session
-                    .call(RequestBody::Block { height: Some(height) }, timeout)
-                    .await?;
-                decode_block_response(response)?.0.map(|executed| executed.block)
-            }
+            Height::ZERO => session.genesis.block(),
+            height => match reader.block(height).await {
+                Err(error @ ReadError::NotExecuted { .. }) => return Err(unproven(&error)),
+                recorded => recorded?.block().clone(),
+            },
         };
-        let membership = block
-            .as_ref()
-            .filter(|block| block.hash() == in_force.hash)
-            .and_then(Block::membership);
+        let membership = block.membership().filter(|_| block.hash() == in_force.hash);
         let membership = membership.ok_or_else(|| unproven(&"the node has not sent the block that holds it"))?;
         let own = membership
             .member(&session.connection_key().public())
@@ -170,13 +163,8 @@ impl Feed {
         }
         let client = &session.client_for(membership)?;
         let ask = |node: &Node| {
-            let node = node.clone();
-            Box::pin(async move {
-                client
-                    .call_node(node.slot, RequestBody::Status, timeout)
-                    .await
-                    .map(|_| node)
-            })
+            let (reader, node) = (client.reader(timeout).node(node.slot), node.clone());
+            Box::pin(async move { reader.status().await.map(|_| node) })
         };
         let (node, _) = select_ok(candidates.into_iter().map(ask)).await?;
         Ok((client.clone(), node))
