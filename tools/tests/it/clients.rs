@@ -48,12 +48,12 @@ fn run_client_tests(folder: &str, runner: &str, files: &str) {
     let web = Web::up();
     short_lifetime.ok(&["tx", "put", "ready", "yes"]);
     // That lifetime is below the default of the Rust client too.
-    load::write_while(short_lifetime.dir.path(), "clerk-acme.key", 1, |count| count < 1);
+    load::write_while(short_lifetime.dir(), "clerk-acme.key", 1, |count| count < 1);
     let live = format!("{runner} $(grep -l QUIPU_NODES {files})");
     web.run(
         folder,
         &["sh", "-c", &live],
-        &[("QUIPU_SHORT_DIR", short_lifetime.dir.path())],
+        &[("QUIPU_SHORT_DIR", short_lifetime.dir())],
     );
 }
 

@@ -1,7 +1,5 @@
 //! The engine and the links of each node, as the command line, the HTTP API and the metrics show them.
 
-use std::fs;
-
 use quipu_testkit::{http, wait_for};
 use serde_json::{Value, json};
 
@@ -19,11 +17,6 @@ fn wait_for_links(expected: &Value, read: impl Fn() -> Value) -> Value {
         status if column(&status, "reaches") == *expected => Ok(status),
         status => Err(status),
     })
-}
-
-fn edit_config(network: &Network, node: &str, change: impl Fn(String) -> String) {
-    let path = network.path(node).join("node.toml");
-    fs::write(&path, change(fs::read_to_string(&path).unwrap())).unwrap();
 }
 
 #[test]
@@ -65,10 +58,10 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
     let (key, address) = (text(&node3["key"]), text(&node3["address"]));
     let moved = address.replace("127.0.0.1", "127.0.0.2");
     network.down();
-    edit_config(&network, "node3", |config| {
+    network.configure("node3", |config| {
         format!("engine = 'paxos'\n{}", config.replacen(&address, &moved, 1))
     });
-    edit_config(&network, "node2", |config| {
+    network.configure("node2", |config| {
         format!("contacts = ['{key}@{moved}']\n{}", config.replace("contacts = []", ""))
     });
     let _daemons = ["node1", "node2", "node3"].map(|node| daemon::start(network.dir(), node));

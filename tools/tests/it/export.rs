@@ -31,14 +31,6 @@ impl Network {
         self.quipu(&["verify", what, "--genesis", "genesis.toml"])
     }
 
-    fn read(&self, file: &str) -> Vec<u8> {
-        fs::read(self.path(file)).unwrap()
-    }
-
-    fn write(&self, file: &str, bytes: &[u8]) {
-        fs::write(self.path(file), bytes).unwrap();
-    }
-
     fn there(&self) -> Vec<String> {
         let entries = fs::read_dir(self.dir()).unwrap();
         entries

@@ -121,7 +121,7 @@ fn a_consortium_admits_a_partner_replaces_a_key_and_removes_a_founder() {
         network.run("export dune --out chain").expect(0);
         let verifier = Path::new(env!("CARGO_MANIFEST_DIR")).join("verifiers/verify.py");
         let mut python = Command::new("python3");
-        python.arg("-B").arg(verifier).current_dir(network.dir.path());
+        python.arg("-B").arg(verifier).current_dir(network.dir());
         let verified = said(python.args(words("export chain --genesis genesis.toml"))).expect(0);
         assert!(verified.out.contains("as a majority has signed"), "{}", verified.out);
     }

@@ -112,8 +112,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: moves all buckets of a shard"]
     fn a_reader_moves_more_than_its_allowance_between_shards() {
-        let network = Network::none();
-        network.ok("network up --shards 2 --nodes 1 --detach");
+        let network = Network::sharded(2);
         network.ok("key generate reader.key");
         for shard in ["shard1", "shard2"] {
             network.ok(&format!("member add reader reader.key --network {shard}"));

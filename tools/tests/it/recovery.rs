@@ -55,7 +55,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     let refused = network.daemon(&["recover", "--dir", "city"]).expect(1);
     assert!(refused.err.contains("3 of 3 voters are available"), "{}", refused.err);
     // A denied voter cannot prevent a recovery by responding.
-    let (dir, file) = (network.dir.path(), "city/node.toml");
+    let (dir, file) = (network.dir(), "city/node.toml");
     let config = std::fs::read_to_string(dir.join(file)).unwrap();
     let key = quipu_crypto::key_file::read(&dir.join("acme/node.key"), None)
         .unwrap()

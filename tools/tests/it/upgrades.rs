@@ -35,7 +35,7 @@ fn run(network: &Network, code: i32, line: &str) -> CommandOutput {
 
 /// Runs `request show` without a network.
 fn show_offline(network: &Network, file: &str) -> Value {
-    run::quipu_json(network.dir.path(), &["request", "show", file])
+    run::quipu_json(network.dir(), &["request", "show", file])
         .expect(0)
         .json()
 }

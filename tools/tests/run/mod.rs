@@ -10,6 +10,8 @@
 
 pub(crate) mod agent;
 pub(crate) mod daemon;
+pub(crate) mod folder;
+pub(crate) mod founding;
 pub(crate) mod network;
 pub(crate) mod web;
 

@@ -1,7 +1,8 @@
 //! Fixture: development networks in a temporary folder. Their nodes and archive peers are killed on drop.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::ops::Deref;
+use std::path::Path;
 use std::process::Command;
 
 use quipu_crypto::key::SecretKey;
@@ -11,10 +12,19 @@ use quipu_testkit::{print_logs_on_failure, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use super::folder::Folder;
 use super::{CommandOutput, command, daemon, node_program, said, text, words};
 
 /// The folder of a development network, or of several in its subfolders.
-pub(crate) struct Network(tempfile::TempDir);
+pub(crate) struct Network(Folder);
+
+impl Deref for Network {
+    type Target = Folder;
+
+    fn deref(&self) -> &Folder {
+        &self.0
+    }
+}
 
 impl Network {
     /// Starts `nodes` nodes and checks that one of them is the leader.
@@ -23,6 +33,13 @@ impl Network {
         let up = network.ok("network up --detach");
         let roles: Vec<&Value> = listed(&up).iter().map(|node| &node["role"]).collect();
         assert_eq!(roles.iter().filter(|role| **role == "leader").count(), 1, "{roles:?}");
+        network
+    }
+
+    /// Starts `shards` shards of one node each. Their ports are not reserved, so they cannot be restarted.
+    pub(crate) fn sharded(shards: u32) -> Self {
+        let network = Self::none();
+        network.ok(&format!("network up --shards {shards} --nodes 1 --detach"));
         network
     }
 
@@ -35,15 +52,7 @@ impl Network {
 
     /// A folder with nothing in it.
     pub(crate) fn none() -> Self {
-        Self(tempfile::tempdir().unwrap())
-    }
-
-    pub(crate) fn dir(&self) -> &Path {
-        self.0.path()
-    }
-
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.dir().join(name)
+        Self(Folder::new())
     }
 
     /// Gives these archive peers reserved ports before `network up` draws some, so that they can be restarted.

@@ -228,8 +228,7 @@ fn the_reads_of_a_new_rule_are_declared_and_its_refusal_is_named() {
 
 #[test]
 fn keys_go_to_their_shards_and_span_them_atomically() {
-    let network = Network::none();
-    network.ok("network up --nodes 1 --shards 2 --detach");
+    let network = Network::sharded(2);
     let gateway = start(&network);
     let certified = |operations: &[Value]| {
         let applied = gateway

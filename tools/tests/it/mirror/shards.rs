@@ -15,8 +15,7 @@ fn import_keys(network: &Network, value: &str) {
 }
 
 fn two_shards() -> (Network, Vec<Database>) {
-    let network = Network::none();
-    network.ok("network up --shards 2 --nodes 1 --detach");
+    let network = Network::sharded(2);
     import_keys(&network, "first");
     let databases = Database::both(&network, "quipu");
     (network, databases)

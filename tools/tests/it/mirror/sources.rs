@@ -322,7 +322,7 @@ mod full_tier {
     fn a_network_without_certificates_is_mirrored_with_a_warning() {
         let founded = organisations::Network::found_with(&["acme"], &["--without-certificates"]);
         founded.ok(&["tx", "put", "only", "value"]);
-        let (elsewhere, dir) = (Network::none(), founded.dir.path().display());
+        let (elsewhere, dir) = (Network::none(), founded.dir().display());
         let options = format!("--network {dir}/genesis.toml --key {dir}/clerk-acme.key");
         for database in Database::both(&elsewhere, "quipu") {
             assert_eq!(database.catch_up(&elsewhere, &options)[0]["certified"], false);

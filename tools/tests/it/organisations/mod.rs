@@ -1,26 +1,29 @@
 //! Fixture: a local network of organisations, each with its own node and keys.
-#![allow(dead_code, reason = "each file takes what it needs")]
-#![allow(
-    clippy::unwrap_used,
-    clippy::indexing_slicing,
-    reason = "test code: a panic is a finding"
-)]
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::ops::Deref;
 
 use quipu_testkit::Process;
 use serde_json::Value;
 
-use crate::run::daemon;
-use crate::run::{CommandOutput, command, said};
+use crate::run::folder::Folder;
+use crate::run::founding::Founding;
+use crate::run::{CommandOutput, command, daemon, said};
 
 /// Local nodes, each in a folder named after it, and the seed nodes through which commands reach them.
 pub(crate) struct Network {
-    pub(crate) dir: tempfile::TempDir,
+    folder: Folder,
     pub(crate) running: BTreeMap<String, Process>,
     /// `KEY@HOST:PORT` of a node that the genesis may not know.
     pub(crate) contacts: Vec<String>,
+}
+
+impl Deref for Network {
+    type Target = Folder;
+
+    fn deref(&self) -> &Folder {
+        &self.folder
+    }
 }
 
 impl Network {
@@ -32,52 +35,24 @@ impl Network {
     /// Like [`Self::found`], with additional arguments for `genesis new`.
     pub(crate) fn found_with(organisations: &[&str], words: &[&str]) -> Self {
         let mut network = Self {
-            dir: tempfile::tempdir().unwrap(),
             running: BTreeMap::new(),
+            folder: Folder::new(),
             contacts: Vec::new(),
         };
-        let files: Vec<String> = organisations.iter().map(|name| format!("{name}.toml")).collect();
-        for (name, file) in organisations.iter().zip(&files) {
-            let (administrator, node) = (format!("{name}.key"), format!("{name}/node.pub.toml"));
-            network.quipu(&["key", "generate", &administrator]).expect(0);
-            network.init(name);
-            let member = format!("clerk-{name}=clerk-{name}.key:writer");
-            network
-                .quipu(&["key", "generate", &format!("clerk-{name}.key")])
-                .expect(0);
-            let words = ["genesis", "organisation", name, "--administrator", &administrator];
-            let more = ["--member", &member, "--node", &node, "--out", file];
-            network.quipu(&[&words[..], &more].concat()).expect(0);
-        }
-        let files: Vec<&str> = files.iter().map(String::as_str).collect();
-        let approvals = organisations.len().min(2).to_string();
-        let new = [
-            "genesis",
-            "new",
-            "--name",
-            "andes",
-            "--approvals",
-            &approvals,
-            "--out",
-            "genesis.toml",
-        ];
-        network.quipu(&[&new[..], words, &files].concat()).expect(0);
+        let mut founding = Founding::new(network.dir());
         for name in organisations {
-            let key = format!("{name}.key");
-            network
-                .quipu(&["genesis", "sign", "genesis.toml", "--key", &key])
-                .expect(0);
+            network.init(name);
+            let member = format!("clerk-{name}=clerk-{name}.key");
+            founding.organisation(name, &format!("{name}.key"), &member, &[name.to_string()]);
         }
+        let approvals = organisations.len().min(2);
+        founding.sign(&format!("--name andes --approvals {approvals} {}", words.join(" ")));
         organisations.iter().for_each(|name| network.start(name));
         network
     }
 
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
-    }
-
     pub(crate) fn quipu(&self, words: &[&str]) -> CommandOutput {
-        let mut command = command(self.dir.path(), &[&["--output", "json"], words].concat());
+        let mut command = command(self.dir(), &[&["--output", "json"], words].concat());
         command
             .env("QUIPU_NETWORK", "genesis.toml")
             .env("QUIPU_KEY", "clerk-acme.key")
@@ -86,15 +61,15 @@ impl Network {
     }
 
     pub(crate) fn daemon(&self, words: &[&str]) -> CommandOutput {
-        daemon::daemon(self.dir.path(), words)
+        daemon::daemon(self.dir(), words)
     }
 
     pub(crate) fn init(&self, name: &str) {
-        daemon::init(self.dir.path(), name);
+        daemon::init(self.dir(), name);
     }
 
     pub(crate) fn start(&mut self, name: &str) {
-        let node = daemon::start(self.dir.path(), name);
+        let node = daemon::start(self.dir(), name);
         self.running.insert(name.to_owned(), node);
     }
 
@@ -134,9 +109,7 @@ impl Network {
 
     /// Asserts that no node has recorded evidence of misbehaviour.
     fn assert_no_node_is_accused(&self) {
-        let nodes = std::fs::read_dir(self.dir.path())
-            .unwrap()
-            .map(|node| node.unwrap().path());
+        let nodes = std::fs::read_dir(self.dir()).unwrap().map(|node| node.unwrap().path());
         for node in nodes.filter(|path| path.is_dir()) {
             let mut files = std::fs::read_dir(node).unwrap().map(|file| file.unwrap().path());
             let evidence = files.find(|file| file.file_name().unwrap().to_string_lossy().starts_with("evidence-"));

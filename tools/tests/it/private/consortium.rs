@@ -10,6 +10,7 @@ use quipu_ledger::operation::Namespace;
 use quipu_testkit::S3Server;
 use serde_json::Value;
 
+use crate::run::founding::Founding;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, daemon, said, text, words};
 
@@ -40,26 +41,14 @@ impl Consortium {
 
     /// Starts a network that has no private namespace yet. `options` are those of `genesis new`.
     pub(super) fn found(nodes: u8, options: &str, engine: &str) -> Self {
-        let (network, mut node_options) = (Network::none(), String::new());
-        for node in 1..=nodes {
-            daemon::init(network.dir(), &format!("node{node}"));
-            node_options += &format!(" --node node{node}/node.pub.toml");
-        }
+        let (network, mut nodes) = (Network::none(), Vec::from_iter((1..=nodes).map(|n| format!("node{n}"))));
+        nodes.iter().for_each(|node| daemon::init(network.dir(), node));
+        let mut founding = Founding::new(network.dir());
         for name in ORGANISATIONS {
-            network.ok(&format!("key generate {name}.key"));
-            network.ok(&format!("key generate {name}.administrator"));
-            network.ok(&format!(
-                "genesis organisation {name} --administrator {name}.administrator \
-                 --member {name}-clerk={name}.key:writer --out {name}.toml{node_options}"
-            ));
-            node_options.clear();
+            let (administrator, member) = (format!("{name}.administrator"), format!("{name}-clerk={name}.key"));
+            founding.organisation(name, &administrator, &member, &std::mem::take(&mut nodes));
         }
-        network.ok(&format!(
-            "genesis new --name trade {options} acme.toml bank.toml city.toml"
-        ));
-        for name in ORGANISATIONS {
-            network.ok(&format!("genesis sign genesis.toml --key {name}.administrator"));
-        }
+        founding.sign(&format!("--name trade {options}"));
         let test = Self { network, s3: None };
         test.shell("cp -p acme.key client.key; cp -p acme.administrator administrator.key");
         test.shell("for node in node*; do cp genesis.toml $node; done");
@@ -160,10 +149,6 @@ impl Consortium {
         self.shell(&format!(
             "ls shared/*.{hash}.$(printf {reader} | sha256sum | head -c 64).age"
         ))
-    }
-
-    pub(super) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
-        fs::write(self.path(name), content).unwrap();
     }
 
     #[track_caller]

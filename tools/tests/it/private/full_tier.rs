@@ -99,8 +99,7 @@ fn a_pruned_node_serves_everything_but_old_versions_and_their_receipts() {
 #[test]
 #[ignore = "full tier: it starts two ledgers"]
 fn a_sharded_network_has_private_values_only_in_an_unsharded_namespace() {
-    let network = Network::none();
-    network.ok("network up --shards 2 --nodes 1 --detach");
+    let network = Network::sharded(2);
     fs::write(network.path("value"), MARKER).unwrap();
     let run = |line: &str, name| {
         network.run(&format!(

@@ -72,7 +72,7 @@ impl Consortium {
 
     /// Starts a peer with these arguments of `quipu-node`.
     pub(super) fn spawn(&mut self, peer: &str, line: &str) {
-        let command = node_command(self.network.dir.path(), &words(line));
+        let command = node_command(self.network.dir(), &words(line));
         let process = Process::spawn(command, &self.network.path(&format!("{peer}.log")));
         self.running.insert(peer.to_owned(), process);
     }

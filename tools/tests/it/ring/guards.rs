@@ -39,7 +39,7 @@ fn client_settings(consortium: &Consortium, key: &str) -> RingSettings {
         peers: vec![consortium.address("acme-0").to_owned()],
         key,
         ledger: Arc::new(ledger.unwrap()),
-        scratch: consortium.network.dir.path().to_owned(),
+        scratch: consortium.network.dir().to_owned(),
         on_damage: Box::new(|_| {}),
     }
 }

@@ -15,8 +15,7 @@ const TAGS: usize = 60;
 
 /// Two shards with [`PARENT_RULE`], which an interrupted `rules set` has first given to only one.
 fn sharded() -> Network {
-    let network = Network::none();
-    network.ok("network up --shards 2 --nodes 1 --detach");
+    let network = Network::sharded(2);
     write(&network, "rules.toml", PARENT_RULE);
     network.ok(&format!("{SET} --sign request"));
     for line in ["request send request", "rules show"] {

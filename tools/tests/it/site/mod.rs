@@ -4,15 +4,18 @@ pub(crate) mod link;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::ops::Deref;
+use std::path::Path;
 use std::process::Command;
 
 use quipu_testkit::Process;
 use serde_json::Value;
 
 use crate::run::daemon::{daemon, free_address, node_command, start_with};
+use crate::run::folder::Folder;
+use crate::run::founding::Founding;
 use crate::run::network::wait_for_leader;
-use crate::run::{CommandOutput, command, quipu, said, text};
+use crate::run::{CommandOutput, command, said, text};
 
 /// Environment variables of a process.
 pub(crate) type Variables = Vec<(&'static str, String)>;
@@ -20,16 +23,24 @@ pub(crate) type Variables = Vec<(&'static str, String)>;
 /// The folder of a network, and its running nodes, which are killed at the end.
 pub(crate) struct Site {
     running: BTreeMap<String, Process>,
-    home: tempfile::TempDir,
+    home: Folder,
     names: Vec<String>,
     /// For nodes and commands that are started from now on.
     pub(crate) variables: Variables,
 }
 
+impl Deref for Site {
+    type Target = Folder;
+
+    fn deref(&self) -> &Folder {
+        &self.home
+    }
+}
+
 impl Site {
     pub(crate) fn new() -> Self {
         Self {
-            home: tempfile::tempdir().unwrap(),
+            home: Folder::new(),
             names: Vec::new(),
             running: BTreeMap::new(),
             variables: Vec::new(),
@@ -44,14 +55,6 @@ impl Site {
         site
     }
 
-    pub(crate) fn dir(&self) -> &Path {
-        self.home.path()
-    }
-
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.dir().join(name)
-    }
-
     /// Makes a node's directory, without an operations listener.
     pub(crate) fn init(&mut self, name: &str, address: &str, options: &[&str]) {
         let init = ["init", "--dir", name, "--name", name, "--address", address];
@@ -61,24 +64,9 @@ impl Site {
 
     /// Founds a network of the nodes that were made so far.
     pub(crate) fn found(&self) {
-        let nodes = self.names.iter().map(|name| format!(" --node {name}/node.pub.toml"));
-        let organisation = "genesis organisation one --administrator administrator.key \
-                            --member client=client.key:writer --out one.toml";
-        for line in [
-            "key generate administrator.key",
-            "key generate client.key",
-            &format!("{organisation}{}", nodes.collect::<String>()),
-            "genesis new --name site --namespace default=role:writer one.toml --out genesis.toml",
-            "genesis sign genesis.toml --key administrator.key",
-        ] {
-            quipu(self.dir(), &line.split_whitespace().collect::<Vec<_>>()).expect(0);
-        }
-    }
-
-    /// Rewrites a node's configuration.
-    pub(crate) fn configure(&self, name: &str, edit: impl FnOnce(String) -> String) {
-        let file = self.path(name).join("node.toml");
-        fs::write(&file, edit(fs::read_to_string(&file).unwrap())).unwrap();
+        Founding::new(self.dir())
+            .organisation("one", "administrator.key", "client=client.key", &self.names)
+            .sign("--name site --namespace default=role:writer");
     }
 
     /// Gives a node an operations listener, and returns its address.
@@ -111,12 +99,12 @@ impl Site {
     }
 
     pub(crate) fn log(&self, name: &str) -> String {
-        fs::read_to_string(self.path(name).join("node.log")).unwrap()
+        self.read_text(&format!("{name}/node.log"))
     }
 
     /// A node's key, from its public file.
     pub(crate) fn key(&self, name: &str) -> String {
-        let public = fs::read_to_string(self.path(name).join("node.pub.toml")).unwrap();
+        let public = self.read_text(&format!("{name}/node.pub.toml"));
         let line = public.lines().find(|line| line.starts_with("key ")).unwrap();
         line.split('"').nth(1).unwrap().to_owned()
     }

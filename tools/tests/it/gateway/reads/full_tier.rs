@@ -7,8 +7,7 @@ use quipu_testkit::ScriptedServer;
 use rustix::process::Signal;
 
 use super::{Api, apply, populated, put, start};
-use crate::gateway::private;
-use crate::gateway::{Gateway, two_shards};
+use crate::gateway::{Gateway, private, two_shards};
 use crate::run::network::{Network, signal};
 use crate::run::{said, text};
 use crate::site::{replace_file, surroundings};
@@ -93,8 +92,7 @@ fn schemathesis_finds_no_server_error() {
     let names = format!("\"path.id\" = {}{NAMES}", mixed["id"]);
     fuzz(&Api::limited(&network, &gateway, "default,cash"), &names, "fuzzing");
 
-    let network = Network::none();
-    network.ok("network up --shards 2 --nodes 1 --detach");
+    let network = Network::sharded(2);
     let gateway = start(&network, "");
     apply(&gateway, &[put("default", "key", "value")]);
     fuzz(&Api::of(&gateway), NAMES, "fuzzing");

@@ -11,8 +11,7 @@ use crate::run::text;
 
 #[test]
 fn sharded_keys_are_read_by_their_plain_names() {
-    let network = Network::none();
-    network.ok("network up --shards 2 --nodes 1 --detach");
+    let network = Network::sharded(2);
     network.ok("namespace add local --writers everyone");
     let gateway = start(&network, "");
     let api = Api::limited(&network, &gateway, "default,local");

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::provenance::prune_below;
+use crate::run::founding::Founding;
 use crate::run::{said, words};
 use crate::site::{replace_file, surroundings};
 
@@ -96,16 +97,9 @@ fn writes_in_pruned_blocks_are_not_executed_again() {
 fn expired_writes_are_settled_without_certificates() {
     let network = Network::none();
     daemon::init(network.dir(), "node1");
-    for line in [
-        "key generate administrator.key",
-        "key generate client.key",
-        "genesis organisation acme --administrator administrator.key --member client=client.key:writer \
-         --node node1/node.pub.toml --out acme.toml",
-        "genesis new --name development --without-certificates acme.toml",
-        "genesis sign genesis.toml --key administrator.key",
-    ] {
-        network.run(line).expect(0);
-    }
+    Founding::new(network.dir())
+        .organisation("acme", "administrator.key", "client=client.key", &["node1".to_owned()])
+        .sign("--name development --without-certificates");
     let certified = ("/v1/apply?wait=certified", puts(&["a"]).1);
     let (first, _) = make_copy(&network, |caller| caller.send("certified", &certified).expect(400));
     replace_file(&network.path("clock"), "3600");
