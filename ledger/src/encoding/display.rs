@@ -7,6 +7,8 @@ use std::fmt::Write;
 
 /// Maximum number of characters of the user's text that a message quotes.
 const QUOTED_CHARS: usize = 60;
+/// Maximum number of items shown in a one-line list. The rest are counted.
+const MAX_LISTED: usize = 3;
 
 /// Formats bytes for display within a line of other text.
 #[must_use]
@@ -45,6 +47,17 @@ pub fn quoted(text: &str) -> String {
     let start: String = text.chars().take(QUOTED_CHARS).collect();
     let more = if start.len() < text.len() { "..." } else { "" };
     format!("'{}{more}'", escape_inline(start.as_bytes()))
+}
+
+/// The first few items as text, followed by the number of the others.
+#[must_use]
+pub fn short_list<T>(items: &[T], separator: &str, text: impl Fn(&T) -> String) -> String {
+    let mut parts: Vec<String> = items.iter().take(MAX_LISTED).map(text).collect();
+    match items.len().saturating_sub(MAX_LISTED) {
+        0 => {}
+        rest => parts.push(format!("and {rest} more")),
+    }
+    parts.join(separator)
 }
 
 fn is_escaped(character: char) -> bool {

@@ -3,6 +3,7 @@
 use quipu_client::protocol::{ResponseBody, TransactionStatus};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{self, BlockKind};
+use quipu_ledger::display::short_list;
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::api::http::view::{BlockSummary, TransactionResult};
@@ -11,7 +12,6 @@ use serde_json::Value;
 use super::origin::TransactionOrigin;
 use crate::error::CliError;
 use crate::output::format::{time_text, with_fields, without};
-use crate::rpc::origin::short_list;
 use crate::session::unexpected_response;
 
 /// An executed block with the results of its transactions.

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use quipu_client::protocol::{TransactionStatus, VersionEntry};
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
-use quipu_ledger::display::escape_inline;
+use quipu_ledger::display::{escape_inline, short_list};
 use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::result::Outcome;
@@ -21,9 +21,6 @@ use crate::output::format::{bytes_json, pick, time_text, to_json, with_fields};
 use crate::output::json::operations_json;
 use crate::output::{describe, instructions, intents};
 use crate::rpc::block::status_json;
-
-/// Maximum number of items shown in a one-line list. The rest are counted.
-const MAX_LISTED: usize = 3;
 
 /// An executed transaction with the time of its block, and its sender in the membership of that height.
 pub(crate) struct TransactionOrigin {
@@ -207,16 +204,6 @@ pub(crate) fn operation_lines(operations: &[Operation], outcome: Option<Outcome>
         text += &format!("\n{:<13} {described}", format!("operation {index}"));
     }
     text
-}
-
-/// The first few items as text, followed by the number of the others.
-pub(crate) fn short_list<T>(items: &[T], separator: &str, text: impl Fn(&T) -> String) -> String {
-    let mut parts: Vec<String> = items.iter().take(MAX_LISTED).map(text).collect();
-    match items.len().saturating_sub(MAX_LISTED) {
-        0 => {}
-        rest => parts.push(format!("and {rest} more")),
-    }
-    parts.join(separator)
 }
 
 #[cfg(test)]
