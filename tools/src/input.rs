@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use encoding_rs::{UTF_16BE, UTF_16LE};
 use quipu_client::file_hash;
+pub(crate) use quipu_client::plan::text::decode;
 use quipu_ledger::display::escape_inline;
 
 use crate::error::CliError;
@@ -25,36 +25,6 @@ pub(crate) fn read(path: &Path, max_bytes: usize) -> Result<Option<Vec<u8>>, Cli
     let mut bytes = Vec::new();
     consume(path, |input| input.take(limit).read_to_end(&mut bytes))?;
     Ok((bytes.len() <= max_bytes).then_some(bytes))
-}
-
-/// Why a file is not text. The message follows the name of the file.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum EncodingError {
-    #[error("line {line} is not UTF-8; save the file as UTF-8")]
-    NotUtf8 { line: usize },
-    #[error("is neither UTF-8 nor UTF-16; save it as UTF-8")]
-    UnknownEncoding,
-}
-
-/// Decodes UTF-8 or UTF-16, with or without a byte order mark. JSON and TOML start with an ASCII character, so a zero
-/// byte in the first two shows UTF-16 and its byte order.
-pub(crate) fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
-    let encoding = match bytes {
-        [0xff, 0xfe, ..] | [_, 0, ..] => UTF_16LE,
-        [0xfe, 0xff, ..] | [0, _, ..] => UTF_16BE,
-        _ => {
-            let text = str::from_utf8(bytes).map_err(|error| {
-                let valid = bytes.iter().take(error.valid_up_to());
-                let line = valid.filter(|byte| **byte == b'\n').count().saturating_add(1);
-                EncodingError::NotUtf8 { line }
-            })?;
-            return Ok(text.trim_start_matches('\u{feff}').to_owned());
-        }
-    };
-    match encoding.decode_without_bom_handling_and_without_replacement(bytes) {
-        Some(text) if !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-        _ => Err(EncodingError::UnknownEncoding),
-    }
 }
 
 /// The hash of the input, in the form that is stored in the ledger.

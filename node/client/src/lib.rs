@@ -19,6 +19,7 @@
 //! | Request a state proof | [`Client::call`], with a [`protocol::RequestBody`] |
 //! | List keys, or the versions of a key | [`Client::scan`], [`Client::history`] |
 //! | Pay | [`Assets::asset`], [`Writer::instruct`] |
+//! | Plan payments from text or JSON, as `quipu tx apply` does | The module `plan`, with the feature of that name |
 //! | Read assets, balances and statements | [`Client::assets`] |
 //! | Claim an owned key, hand it over, read its owner | [`ledger::policy::Owner`], [`Client::owner`] |
 //! | Learn why a policy refused a transaction | [`Client::detail`] |
@@ -89,6 +90,8 @@ pub mod change_request;
 mod client;
 mod file_hash;
 pub mod linked;
+#[cfg(feature = "plan")]
+pub mod plan;
 #[cfg(feature = "private")]
 pub mod private;
 #[cfg(feature = "process-usage")]
@@ -105,9 +108,9 @@ pub use quipu_genesis as genesis;
 pub use quipu_ledger as ledger;
 
 pub use self::client::{
-    Applied, Asset, Assets, BlockReader, ClaimError, Claimed, Claims, Client, ClientError, ClientSettings, Endpoint,
-    FailureCheck, Found, Journal, KnownNetwork, Listing, Lookup, ProofError, ReadError, ReadOptions, Reader, SeedNode,
-    SignedWrite, WriteError, Writer, rules,
+    Applied, Asset, Assets, BlockReader, ClaimError, Claimed, Claims, Client, ClientError, ClientSettings, Delivery,
+    Draft, Ending, Endpoint, FailureCheck, Found, Journal, KnownNetwork, Listing, Lookup, Note, ProofError, ReadError,
+    ReadOptions, Reader, SeedNode, SendError, SignedWrite, WriteError, Writer, rules,
 };
 pub use self::file_hash::file_hash;
 #[cfg(feature = "ssh-agent")]

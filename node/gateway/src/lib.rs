@@ -41,6 +41,6 @@ mod write;
 
 pub use self::config::{Access, ConfigError, ConfigFile, Grant};
 pub use self::log::LogWriter;
-pub use self::planner::{Connect, Draft, PlanError, PlanOptions, Planned, Planner, Source};
+pub use self::planner::{Connect, Draft, MemberPlanner, PlanError, PlanOptions, Planned, Planner, Source};
 pub use self::private::PrivateValues;
 pub use self::server::{Server, Settings, StartError};

@@ -1,4 +1,8 @@
-//! What the gateway needs from the command line: its keys, and the parser and planner of `quipu tx apply`.
+//! How requests become transactions. The program that runs the gateway opens the keys, and gives each a [`Planner`].
+
+mod member;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,10 +12,12 @@ use quipu_client::linked::Ledgers;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Name;
 
+pub use self::member::MemberPlanner;
+
 /// Opens a key as the configuration names it, or says why it cannot. It may block, but contacts no node.
 pub type Connect = Arc<dyn Fn(&str) -> Result<Box<dyn Planner>, String> + Send + Sync>;
 
-/// Turns requests into transactions of one member.
+/// Turns requests into transactions of one member. [`MemberPlanner`] implements it.
 pub trait Planner: Send + Sync {
     /// The member's connections and signer.
     fn ledgers(&self) -> &Ledgers;
@@ -61,6 +67,7 @@ pub struct Planned {
 }
 
 /// Why a draft has no plan.
+#[derive(Debug)]
 pub enum PlanError {
     /// The request is invalid.
     Invalid(String),

@@ -5,11 +5,12 @@
 use std::path::Path;
 
 use quipu_client::SeedNode;
+pub(crate) use quipu_client::plan::text::{read_duration, read_version};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_crypto::key_file;
 use quipu_ledger::codec::DecodeError;
-use quipu_ledger::operation::{Namespace, Version};
+use quipu_ledger::operation::Namespace;
 use quipu_node::api::http::view::Text;
 use serde::Serialize;
 use serde_json::Value;
@@ -90,18 +91,6 @@ pub(crate) fn read_contact(text: &str) -> Result<SeedNode, String> {
     })
 }
 
-/// Reads `HEIGHT.POSITION`.
-pub(crate) fn read_version(text: &str) -> Result<Version, String> {
-    let read = |text: &str| {
-        let (height, position) = text.split_once('.')?;
-        Some(Version {
-            height: height.parse().ok()?,
-            position: position.parse().ok()?,
-        })
-    };
-    read(text).ok_or_else(|| "a version is HEIGHT.POSITION, like 12.0".to_owned())
-}
-
 /// Reads `HEIGHT:HASH`.
 pub(crate) fn read_block_ref(text: &str) -> Result<(Height, Hash), String> {
     let read = |text: &str| {
@@ -109,26 +98,6 @@ pub(crate) fn read_block_ref(text: &str) -> Result<(Height, Hash), String> {
         Some((height.parse().ok()?, hash.parse().ok()?))
     };
     read(text).ok_or_else(|| "a block is HEIGHT:HASH, the hash in 64 hex digits".to_owned())
-}
-
-/// Parses a duration: `90`, `90s`, `500ms`, `10min`, `2h`, `7d`. A bare number is seconds.
-pub(crate) fn read_duration(text: &str) -> Result<std::time::Duration, String> {
-    let digits = text
-        .find(|character: char| !character.is_ascii_digit())
-        .unwrap_or(text.len());
-    let (number, unit) = text.split_at_checked(digits).unwrap_or((text, ""));
-    let scale = match unit.trim() {
-        "ms" => Some(1),
-        "" | "s" => Some(1_000),
-        "min" | "m" => Some(60_000),
-        "h" => Some(3_600_000),
-        "d" => Some(86_400_000),
-        _ => None,
-    };
-    let number = number.parse::<u64>().ok();
-    let ms = number.zip(scale).and_then(|(number, scale)| number.checked_mul(scale));
-    ms.map(std::time::Duration::from_millis)
-        .ok_or_else(|| "a duration is a whole number with ms, s, min, h or d, like 30s".to_owned())
 }
 
 #[cfg(test)]

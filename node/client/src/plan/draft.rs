@@ -2,60 +2,71 @@
 
 use std::time::Duration;
 
-use quipu_client::ReadOptions;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::asset::{
-    Account, Amount, AmountError, AssetAction, AssetDefinition, Decimals, FreezeScope, Instruction, InstructionId,
-    OpenHold, Payment,
+    Account, AssetAction, AssetDefinition, Decimals, FreezeScope, Instruction, InstructionId, OpenHold, Payment,
 };
+use quipu_ledger::display::short_list;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Name};
 
+use super::PlanError;
 use super::context::AssetContext;
 use super::id_scope::{self, IdScope};
 use super::prepared::Prepared;
 use super::refund::DraftRefund;
-use crate::error::CliError;
-use crate::output::format::read_duration;
-use crate::records::quoted;
-use crate::rpc::origin::short_list;
+use super::text::read_amount;
+use crate::client::ReadOptions;
 
 /// An instruction whose accounts and amounts are still text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Draft {
-    pub(crate) namespace: Namespace,
+#[non_exhaustive]
+pub struct Draft {
+    /// A namespace with the policy `assets`.
+    pub namespace: Namespace,
     /// `None` stands for a random id.
-    pub(crate) id: Option<Name>,
-    pub(crate) id_scope: IdScope,
-    pub(crate) action: DraftAction,
+    pub id: Option<Name>,
+    /// Within what `id` is unique.
+    pub id_scope: IdScope,
+    /// What the instruction does.
+    pub action: DraftAction,
 }
 
-/// What a [`Draft`] asks for. An account that is `None` is the signer's own.
+/// What a [`Draft`] asks for. A [`Name`] is the asset's. An account is `OWNER[/LABEL]`, and `None` is the signer's own.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum DraftAction {
+#[non_exhaustive]
+pub enum DraftAction {
+    /// Defines an asset.
     Define(Name, DraftDefinition),
+    /// Opens an account.
     Open(Name, Option<String>),
-    /// A payment from the issuer's account.
+    /// Pays from the issuer's account.
     Issue(DraftPayment),
+    /// Pays from one account to another.
     Transfer(DraftPayment),
+    /// Reserves an amount for the payee.
     Hold(DraftPayment, Deadline),
-    /// Without an amount, the whole hold is paid.
+    /// Pays this amount of a hold, or else all of it.
     Post(HoldReference, Option<String>),
+    /// Releases a hold without paying.
     Void(HoldReference),
-    /// Without a scope, it unfreezes the account.
+    /// Freezes an account. Without a scope, it unfreezes the account.
     Freeze(Name, String, Option<FreezeScope>),
+    /// A forced transfer, which the issuer orders from a frozen account.
     Order(DraftPayment),
+    /// Closes an account.
     Close(Name, Option<String>),
+    /// Pays back a payment.
     Refund(DraftRefund),
-    /// Without an account, it withdraws the nomination.
+    /// Nominates the next issuer. Without an account, it withdraws the nomination.
     Nominate(Name, Option<String>),
-    /// Without an account, it is for the nominee.
+    /// Makes an account the issuer. Without an account, it is for the nominee.
     TakeOver(Name, Option<String>),
 }
 
 impl DraftAction {
     /// Like [`AssetAction::needs_level_4`].
-    pub(crate) const fn needs_level_4(&self) -> bool {
+    pub const fn needs_level_4(&self) -> bool {
         matches!(
             self,
             Self::Freeze(..)
@@ -68,75 +79,76 @@ impl DraftAction {
     }
 }
 
+/// An asset's definition as the user writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DraftDefinition {
-    pub(crate) issuer: Option<String>,
-    pub(crate) decimals: Decimals,
-    pub(crate) cap: Option<String>,
+pub struct DraftDefinition {
+    issuer: Option<String>,
+    decimals: Decimals,
+    cap: Option<String>,
 }
 
+/// A payment as the user writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DraftPayment {
-    pub(crate) asset: Name,
-    pub(crate) from: Option<String>,
-    pub(crate) to: String,
-    pub(crate) amount: String,
+#[non_exhaustive]
+pub struct DraftPayment {
+    /// The asset's name.
+    pub asset: Name,
+    /// The payer's account, if it is not the signer's own.
+    pub from: Option<String>,
+    /// The payee's account.
+    pub to: String,
+    /// A decimal number, such as `12.50`.
+    pub amount: String,
 }
 
 /// A hold's id, and what tells it from other payers' holds with the same id.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct HoldReference {
-    pub(crate) hold: Name,
-    pub(crate) asset: Option<Name>,
-    pub(crate) from: Option<String>,
+pub struct HoldReference {
+    hold: Name,
+    asset: Option<Name>,
+    from: Option<String>,
 }
 
+/// Until when a hold can be posted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Deadline {
+#[non_exhaustive]
+pub enum Deadline {
+    /// This long after the instruction is planned.
     After(Duration),
+    /// At this time.
     At(TimeMs),
 }
 
-pub(crate) fn read_name(text: &str) -> Result<Name, String> {
-    Name::new(text).map_err(|_| format!("an asset's name or an id has 1 to 64 bytes, not {}", text.len()))
+impl DraftPayment {
+    /// A payment with these fields.
+    #[must_use]
+    pub const fn new(asset: Name, from: Option<String>, to: String, amount: String) -> Self {
+        Self {
+            asset,
+            from,
+            to,
+            amount,
+        }
+    }
 }
 
-pub(crate) fn read_decimals(text: &str) -> Result<Decimals, String> {
-    let decimals = text.parse::<u8>().ok().and_then(|places| places.try_into().ok());
-    decimals.ok_or_else(|| "an asset has 0 to 18 decimal places".to_owned())
-}
-
-/// Reads a duration or a time. A bare number is refused, because it could be either.
-pub(crate) fn read_deadline(text: &str) -> Result<Deadline, String> {
-    let has_unit = text.ends_with(char::is_alphabetic);
-    let duration = read_duration(text).ok().filter(|it| has_unit && !it.is_zero());
-    let time = || {
-        let time: jiff::Timestamp = text.parse().ok()?;
-        Some(Deadline::At(TimeMs(time.as_millisecond().try_into().ok()?)))
-    };
-    duration.map(Deadline::After).or_else(time).ok_or_else(|| {
-        "a deadline is a duration such as 30s, 10min, 2h or 7d, or a time with its offset, such as \
-         2030-01-31T17:00:00Z"
-            .to_owned()
-    })
-}
-
-pub(super) fn read_amount(text: &str, asset: &Name, decimals: Decimals) -> Result<Amount, CliError> {
-    decimals.parse(text).map_err(|error| {
-        let problem = match error {
-            AmountError::Syntax if text.starts_with('-') => "an amount cannot be negative".to_owned(),
-            AmountError::TooPrecise(places) if decimals.parse(&format!("{text}e0")).is_ok() => {
-                format!("{asset} has {places} decimal places, so the point is ambiguous: it may separate thousands")
-            }
-            AmountError::TooPrecise(places) => format!("{asset} has {places} decimal places, and nothing is rounded"),
-            error => error.to_string(),
-        };
-        CliError::usage(format!("the amount {} is invalid: {problem}", quoted(text)))
-    })
+impl HoldReference {
+    /// The hold with this id. If they are given, it must be in `asset` and paid by the account `from`.
+    #[must_use]
+    pub const fn new(hold: Name, asset: Option<Name>, from: Option<String>) -> Self {
+        Self { hold, asset, from }
+    }
 }
 
 impl DraftDefinition {
-    pub(super) fn resolve(&self, context: &AssetContext<'_>, asset: &Name) -> Result<AssetDefinition, CliError> {
+    /// Without an `issuer`, the signer issues the asset. `cap` is the most that may be issued at any time.
+    #[must_use]
+    pub const fn new(issuer: Option<String>, decimals: Decimals, cap: Option<String>) -> Self {
+        Self { issuer, decimals, cap }
+    }
+
+    /// Reads the issuer and the cap.
+    pub fn resolve(&self, context: &AssetContext, asset: &Name) -> Result<AssetDefinition, PlanError> {
         let cap = self.cap.as_deref().map(|cap| read_amount(cap, asset, self.decimals));
         Ok(AssetDefinition {
             issuer: context.account(self.issuer.as_deref())?,
@@ -147,12 +159,19 @@ impl DraftDefinition {
 }
 
 impl Draft {
+    /// An instruction whose `id` is unique among those of its owner.
+    #[must_use]
+    pub const fn new(namespace: Namespace, id: Option<Name>, action: DraftAction) -> Self {
+        Self {
+            namespace,
+            id,
+            id_scope: IdScope::Owner,
+            action,
+        }
+    }
+
     /// Looks up what the draft leaves out. `earlier` are the instructions before it in the same transaction.
-    pub(super) async fn prepare(
-        &self,
-        context: &mut AssetContext<'_>,
-        earlier: &[&Prepared],
-    ) -> Result<Prepared, CliError> {
+    pub async fn prepare(&self, context: &mut AssetContext, earlier: &[&Prepared]) -> Result<Prepared, PlanError> {
         let earlier = Vec::from_iter(earlier.iter().copied().filter(|it| it.namespace == self.namespace));
         let (asset, action) = self.resolve(context, &earlier).await?;
         let mut prepared = Prepared::new(context, &self.namespace, Instruction { asset, action }).await?;
@@ -171,9 +190,9 @@ impl Draft {
     /// the old and the new issuer would pay twice by repeating a command after a take-over.
     async fn follow_earlier_attempt(
         &self,
-        context: &mut AssetContext<'_>,
+        context: &mut AssetContext,
         prepared: &mut Prepared,
-    ) -> Result<(), CliError> {
+    ) -> Result<(), PlanError> {
         let is_later_issue = matches!(self.action, DraftAction::Issue(_)) && prepared.later_issuer.is_some();
         if context.is_offline() || (prepared.instruction.acting_owner().is_some() && !is_later_issue) {
             return Ok(());
@@ -196,7 +215,7 @@ impl Draft {
     }
 
     /// Whether the payer of the stored transfer `id` was the issuer before or after its block.
-    async fn was_issue(&self, context: &mut AssetContext<'_>, id: &InstructionId) -> Result<bool, CliError> {
+    async fn was_issue(&self, context: &mut AssetContext, id: &InstructionId) -> Result<bool, PlanError> {
         let assets = context.assets(&self.namespace).await?;
         let Some(stored) = assets.instruction(id).await? else {
             return Ok(false);
@@ -214,9 +233,9 @@ impl Draft {
 
     async fn resolve(
         &self,
-        context: &mut AssetContext<'_>,
+        context: &mut AssetContext,
         earlier: &[&Prepared],
-    ) -> Result<(Name, AssetAction), CliError> {
+    ) -> Result<(Name, AssetAction), PlanError> {
         let namespace = &self.namespace;
         Ok(match &self.action {
             DraftAction::Define(asset, draft) => {
@@ -280,10 +299,10 @@ impl Draft {
 
     async fn take_over(
         &self,
-        context: &mut AssetContext<'_>,
+        context: &mut AssetContext,
         asset: &Name,
         account: Option<&str>,
-    ) -> Result<AssetAction, CliError> {
+    ) -> Result<AssetAction, PlanError> {
         let assets = context.assets(&self.namespace).await?;
         let issuer = context.issuer(&self.namespace, asset).await?;
         // If the command is being repeated, the nominee has become the issuer.
@@ -293,10 +312,15 @@ impl Draft {
             None => context.account(account)?,
         };
         let action = assets.take_over(asset, to).await?;
-        action.ok_or_else(|| CliError::usage(format!("the transaction that defines {asset} cannot change its issuer")))
+        action.ok_or_else(|| {
+            PlanError::invalid(
+                format!("the transaction that defines {asset} cannot change its issuer"),
+                "",
+            )
+        })
     }
 
-    async fn payment(&self, context: &mut AssetContext<'_>, draft: &DraftPayment) -> Result<Payment, CliError> {
+    async fn payment(&self, context: &mut AssetContext, draft: &DraftPayment) -> Result<Payment, PlanError> {
         let definition = context.definition(&self.namespace, &draft.asset).await?;
         Ok(Payment {
             amount: read_amount(&draft.amount, &draft.asset, definition.decimals)?,
@@ -312,10 +336,10 @@ impl Draft {
     /// and then the signer's own.
     async fn find_hold(
         &self,
-        context: &mut AssetContext<'_>,
+        context: &mut AssetContext,
         reference: &HoldReference,
         earlier: &[&Prepared],
-    ) -> Result<OpenHold, CliError> {
+    ) -> Result<OpenHold, PlanError> {
         let (namespace, hold) = (&self.namespace, &reference.hold);
         let assets = context.assets(namespace).await?;
         let payer = match &reference.from {
@@ -354,12 +378,11 @@ impl Draft {
                     label.map(|label| format!("if it was placed with --id-scope account, write {label}:{hold}; "));
                 let scoped = scoped.unwrap_or_default();
                 let hint = format!("{scoped}`quipu asset list --holds --namespace {namespace}` shows the open holds");
-                Err(CliError::refused(Detail::UnknownHold, text).hint(hint))
+                Err(PlanError::refused(Detail::UnknownHold, text, hint))
             }
             several => {
                 let payers = short_list(several, ", ", |it| context.show(&it.payment.from));
-                Err(CliError::usage(format!("several payers have a hold {hold}: {payers}"))
-                    .hint("name the payer's account with --from"))
+                Err(PlanError::SeveralHolds(hold.clone(), payers))
             }
         }
     }
@@ -367,9 +390,9 @@ impl Draft {
     /// The hold's payer, if the signer has already posted or voided `hold` under this draft's id.
     async fn payer_of_earlier_attempt(
         &self,
-        context: &mut AssetContext<'_>,
+        context: &mut AssetContext,
         hold: &Name,
-    ) -> Result<Option<Account>, CliError> {
+    ) -> Result<Option<Account>, PlanError> {
         for (_, made) in self.earlier_attempts(context).await? {
             if let AssetAction::Post {
                 hold: closed,
@@ -387,8 +410,8 @@ impl Draft {
     /// The instructions that the signer and its organisation have given under this draft's id.
     pub(super) async fn earlier_attempts(
         &self,
-        context: &mut AssetContext<'_>,
-    ) -> Result<Vec<(InstructionId, Instruction)>, CliError> {
+        context: &mut AssetContext,
+    ) -> Result<Vec<(InstructionId, Instruction)>, PlanError> {
         let Some(id) = &self.id else { return Ok(Vec::new()) };
         let (assets, mut attempts) = (context.assets(&self.namespace).await?, Vec::new());
         for owner in context.represented() {
@@ -409,34 +432,5 @@ pub(super) fn hold_of(Instruction { asset, action }: Instruction) -> Option<Open
             deadline,
         }),
         _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    #[test]
-    fn a_deadline_needs_a_unit_or_an_offset() {
-        assert_eq!(read_deadline("2d"), Ok(Deadline::After(Duration::from_secs(172_800))));
-        assert_eq!(
-            read_deadline("1970-01-01T01:00:01+01:00"),
-            Ok(Deadline::At(TimeMs(1000)))
-        );
-        for text in ["60", "0s", "2030-01-31", "2030-01-31T17:00:00", "1960-01-01T00:00:00Z"] {
-            assert!(read_deadline(text).is_err(), "{text}");
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn no_text_panics_or_reaches_the_terminal_unescaped(text in "(?s)[0-9]{0,22}.{0,70}") {
-            let _ = (read_deadline(&text), read_name(&text), read_decimals(&text));
-            if let Err(error) = read_amount(&text, &read_name("EUR").unwrap(), read_decimals("2").unwrap()) {
-                prop_assert!(!error.message.contains(char::is_control));
-            }
-        }
     }
 }

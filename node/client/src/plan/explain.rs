@@ -1,6 +1,7 @@
 //! Why the ledger refused an instruction, with the accounts and amounts concerned.
 
 use quipu_crypto::id::Height;
+use quipu_genesis::text::write_time;
 use quipu_ledger::asset::{Account, AccountStatus, Amount, AssetAction, Balance, InstructionId, OpenHold, Payment};
 use quipu_ledger::policy::Detail;
 
@@ -8,38 +9,40 @@ use super::context::{AssetContext, shell_word};
 use super::draft::hold_of;
 use super::prepared::Prepared;
 use super::{id_scope, refund};
-use crate::error::CliError;
-use crate::output::format::time_text;
-use crate::rpc::locks::LockHolder;
-use crate::rpc::refusal::payments_hint;
-use crate::session::READ_TIMEOUT;
 
-/// A refused instruction.
-pub(super) struct Refusal<'p> {
-    pub(super) refused: &'p Prepared,
-    pub(super) detail: Detail,
-    /// The block in which it was refused.
-    pub(super) height: Height,
+/// An instruction that the ledger has refused.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Refusal<'p> {
+    /// The instruction.
+    pub refused: &'p Prepared,
+    /// The ledger's reason.
+    pub detail: Detail,
     /// In a dry run, the balance that the payer would have.
-    pub(super) forecast: Option<Balance>,
-    /// The instructions before it in its transaction.
-    pub(super) earlier: &'p [&'p Prepared],
+    pub forecast: Option<Balance>,
+    height: Height,
+    earlier: &'p [&'p Prepared],
 }
 
 /// A cause and a hint.
 type Explanation = (String, String);
 
-impl Refusal<'_> {
-    /// The error for the refusal. If a read fails, it has only the general cause.
-    pub(super) async fn explain(&self, context: &mut AssetContext<'_>) -> CliError {
-        let (cause, hint) = match self.explanation(context).await {
-            Some(explanation) => explanation,
-            None => (self.detail.to_string(), payments_hint(self.detail).to_owned()),
-        };
-        CliError::refused(self.detail, cause).hint(hint)
+impl<'p> Refusal<'p> {
+    /// `height` is that of the block with the refusal. `earlier` are the instructions before it in its transaction.
+    #[must_use]
+    pub const fn new(refused: &'p Prepared, detail: Detail, height: Height, earlier: &'p [&'p Prepared]) -> Self {
+        Self {
+            refused,
+            detail,
+            forecast: None,
+            height,
+            earlier,
+        }
     }
 
-    async fn explanation(&self, context: &mut AssetContext<'_>) -> Option<Explanation> {
+    /// Reads the accounts concerned, and returns the cause and a hint, which may be empty. `None` if a read fails, or
+    /// if there is nothing to add to the detail.
+    pub async fn explain(&self, context: &mut AssetContext) -> Option<Explanation> {
         let Prepared {
             namespace,
             id,
@@ -73,7 +76,7 @@ impl Refusal<'_> {
             ),
             (Detail::AccountExists, AssetAction::Open(_)) if self.status_cause(context).await.is_some() => (
                 self.status_cause(context).await?,
-                payments_hint(Detail::AccountClosed).to_owned(),
+                "a closed account cannot be reopened; its owner can open one with another label".to_owned(),
             ),
             (Detail::AccountExists, AssetAction::Open(account)) => (
                 format!("the {asset} account of {} is already open", context.show(account)),
@@ -87,14 +90,14 @@ impl Refusal<'_> {
                 format!(
                     "the deadline of the hold {}, {}, has passed",
                     id.id,
-                    time_text(*deadline)
+                    write_time(*deadline)
                 ),
                 "give a later deadline".to_owned(),
             ),
             (Detail::DeadlinePassed, AssetAction::Post { hold, .. }) => (
                 format!(
                     "the hold {hold} expired at {}",
-                    time_text(self.hold(context).await?.deadline)
+                    write_time(self.hold(context).await?.deadline)
                 ),
                 format!(
                     "release it with `quipu asset void {} --namespace {namespace}`",
@@ -110,23 +113,11 @@ impl Refusal<'_> {
                     hint,
                 )
             }
-            (Detail::Locked, _) => {
-                let (client, timeout) = (&context.session.client, context.session.timeout.unwrap_or(READ_TIMEOUT));
-                let holder = LockHolder::of_operations(client, &[self.refused.to_put()], timeout).await;
-                let cause = format!(
-                    "an intent that is in doubt has locked an account{}, which `quipu relay --once` finishes",
-                    holder.suffix()
-                );
-                (cause, "nothing was paid, and the id can be used again".to_owned())
-            }
-            _ => (
-                self.level_4_cause(context).await?,
-                payments_hint(self.detail).to_owned(),
-            ),
+            _ => (self.level_4_cause(context).await?, String::new()),
         })
     }
 
-    async fn level_4_cause(&self, context: &mut AssetContext<'_>) -> Option<String> {
+    async fn level_4_cause(&self, context: &mut AssetContext) -> Option<String> {
         let (refused, asset) = (self.refused, &self.refused.instruction.asset);
         let assets = context.assets(&refused.namespace).await.ok()?;
         let balance = async |account| Some(assets.balance(account, asset, Some(self.height)).await.ok()??.value);
@@ -184,7 +175,7 @@ impl Refusal<'_> {
     }
 
     /// Names the account that is frozen, if that is the refusal, or else the one that is closed.
-    async fn status_cause(&self, context: &mut AssetContext<'_>) -> Option<String> {
+    async fn status_cause(&self, context: &mut AssetContext) -> Option<String> {
         let assets = context.assets(&self.refused.namespace).await.ok()?;
         let (asset, is_frozen) = (&self.refused.instruction.asset, self.detail == Detail::AccountFrozen);
         for account in self.accounts() {
@@ -199,7 +190,7 @@ impl Refusal<'_> {
         None
     }
 
-    async fn not_owner(&self, context: &mut AssetContext<'_>) -> Option<Explanation> {
+    async fn not_owner(&self, context: &mut AssetContext) -> Option<Explanation> {
         let (issuer, asset) = (self.refused.issuer(), &self.refused.instruction.asset);
         let (account, act) = match &self.refused.instruction.action {
             AssetAction::Define(_) => (issuer, format!("make {} an issuer", context.show(issuer))),
@@ -211,7 +202,7 @@ impl Refusal<'_> {
             ),
             AssetAction::Post { hold, payment } => (&payment.to, format!("post the hold {hold}")),
             AssetAction::Void { hold, to, .. } => {
-                let deadline = time_text(self.hold(context).await?.deadline);
+                let deadline = write_time(self.hold(context).await?.deadline);
                 (to, format!("void the hold {hold} before {deadline}"))
             }
             AssetAction::Freeze(..) => (issuer, format!("freeze or unfreeze accounts in {asset}")),
@@ -235,7 +226,7 @@ impl Refusal<'_> {
         Some((format!("only {owner} can {act}"), hint))
     }
 
-    async fn unknown_payee(&self, context: &mut AssetContext<'_>) -> Option<Explanation> {
+    async fn unknown_payee(&self, context: &mut AssetContext) -> Option<Explanation> {
         let payee = &self.refused.payment()?.to;
         let (cause, hint) = context.no_account(&self.refused.namespace, &self.refused.instruction.asset, payee);
         if !context.has_left(&payee.owner).await {
@@ -245,7 +236,7 @@ impl Refusal<'_> {
         Some((cause, "pay another account".to_owned()))
     }
 
-    async fn id_used(&self, context: &mut AssetContext<'_>) -> Option<Explanation> {
+    async fn id_used(&self, context: &mut AssetContext) -> Option<Explanation> {
         let Prepared { namespace, id, .. } = self.refused;
         let (name, owner) = (&id.id, context.show_owner(&id.owner));
         let stored = context.assets(namespace).await.ok()?.instruction(id).await.ok()?;
@@ -280,7 +271,7 @@ impl Refusal<'_> {
 
     /// Returns `None` if other payments in the same block have changed the balance so that it no longer explains the
     /// refusal.
-    async fn shortfall(&self, context: &mut AssetContext<'_>, payment: &Payment) -> Option<Explanation> {
+    async fn shortfall(&self, context: &mut AssetContext, payment: &Payment) -> Option<Explanation> {
         let Prepared {
             namespace, instruction, ..
         } = self.refused;
@@ -334,7 +325,7 @@ impl Refusal<'_> {
     }
 
     /// The hold that the refused post or void names.
-    async fn hold(&self, context: &mut AssetContext<'_>) -> Option<OpenHold> {
+    async fn hold(&self, context: &mut AssetContext) -> Option<OpenHold> {
         let (AssetAction::Post {
             hold,
             payment: Payment { from, .. },

@@ -4,6 +4,10 @@
 //! An optional field that is `null` counts as omitted. Errors are raised inside the deserializer, which adds the line
 //! and column.
 
+mod instruction;
+#[cfg(test)]
+mod tests;
+
 use std::fmt;
 
 use quipu_ledger::display::escape_inline;
@@ -14,54 +18,46 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::error::Category;
 
-use super::instruction::{INSTRUCTIONS, NamedFields, Text};
-use crate::commands::data::asset::plan::Step;
-use crate::input::{self, EncodingError};
-use crate::output::format::read_version;
+use self::instruction::{INSTRUCTIONS, NamedFields, Text};
+use super::Step;
+use super::text::{EncodingError, decode, read_version};
 
 /// A message may quote the input, so it is cut to this length.
 const MAX_MESSAGE_CHARS: usize = 300;
 
-/// What is wrong with the file. The message follows the name of the file.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum OperationFileError {
+/// What is wrong with the operations. For a file, the message follows its name.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ParseError {
+    /// The file has only white space.
     #[error("is empty")]
     Empty,
+    /// The file is not text.
     #[error("{0}, and write binary data as {{\"hex\": ...}}")]
     Encoding(#[from] EncodingError),
-    #[error("{}", explain(error, *operation, *found))]
-    Json {
-        error: serde_json::Error,
-        /// The index of the operation that was being read.
-        operation: Option<usize>,
-        /// The character at which the parser stopped.
-        found: Option<char>,
-    },
+    /// The JSON or one of its operations is invalid. The message says where.
+    #[error("{0}")]
+    Invalid(String),
 }
 
-/// Returns the operations in the file, each with the line in which it starts.
-pub(super) fn parse(bytes: &[u8], namespace: &Namespace) -> Result<Vec<(usize, Step)>, OperationFileError> {
-    let text = input::decode(bytes)?;
+/// Reads a JSON list of operations in UTF-8 or UTF-16. Each comes with the line in which it starts. `namespace` is that
+/// of the operations that name none.
+pub fn parse_file(bytes: &[u8], namespace: &Namespace) -> Result<Vec<(usize, Step)>, ParseError> {
+    let text = decode(bytes)?;
     if text.trim().is_empty() {
-        return Err(OperationFileError::Empty);
+        return Err(ParseError::Empty);
     }
-    let mut list = OperationListVisitor {
-        namespace,
-        current: None,
-    };
+    let current = None;
+    let mut list = OperationListVisitor { namespace, current };
     let mut json = serde_json::Deserializer::from_str(&text);
     let parsed = json.deserialize_seq(&mut list);
     let parsed = parsed.and_then(|operations| json.end().map(|()| operations));
-    let steps = parsed.map_err(|error| OperationFileError::Json {
-        found: char_at(&text, error.line(), error.column()),
-        operation: list.current,
-        error,
-    })?;
+    let steps = parsed.map_err(|error| explain(&error, list.current, char_at(&text, error.line(), error.column())))?;
     Ok(start_lines(&text).zip(steps).collect())
 }
 
-/// Returns the list in the field `operations` of a JSON object, and ignores its other fields.
-pub(crate) fn parse_field(object: &[u8], namespace: &Namespace) -> Result<Vec<Step>, String> {
+/// Reads the list in the field `operations` of a JSON object, and ignores its other fields.
+pub fn parse_field(object: &[u8], namespace: &Namespace) -> Result<Vec<Step>, ParseError> {
     let current = None;
     let mut list = OperationListVisitor { namespace, current };
     let parsed = serde_json::Deserializer::from_slice(object).deserialize_map(FieldVisitor(&mut list));
@@ -69,10 +65,10 @@ pub(crate) fn parse_field(object: &[u8], namespace: &Namespace) -> Result<Vec<St
 }
 
 /// Reads a single operation.
-pub(crate) fn parse_operation(operation: serde_json::Value, namespace: &Namespace) -> Result<Step, String> {
+pub fn parse_operation(operation: serde_json::Value, namespace: &Namespace) -> Result<Step, ParseError> {
     let current = None;
     let parsed = OperationSeed(&mut OperationListVisitor { namespace, current }, 0).deserialize(operation);
-    parsed.map_err(|error| error.to_string().chars().take(MAX_MESSAGE_CHARS).collect())
+    parsed.map_err(|error| ParseError::Invalid(error.to_string().chars().take(MAX_MESSAGE_CHARS).collect()))
 }
 
 /// The line in which each object of a valid list of objects starts.
@@ -95,7 +91,8 @@ fn char_at(text: &str, line: usize, column: usize) -> Option<char> {
     line.get(column.saturating_sub(1)..)?.chars().next()
 }
 
-fn explain(error: &serde_json::Error, operation: Option<usize>, found: Option<char>) -> String {
+/// `operation` is the index of the operation that was being read, and `found` the character at which the parser stopped.
+fn explain(error: &serde_json::Error, operation: Option<usize>, found: Option<char>) -> ParseError {
     let (line, column) = (error.line(), error.column());
     let full = error.to_string();
     let problem = full.strip_suffix(&format!(" at line {line} column {column}"));
@@ -106,7 +103,7 @@ fn explain(error: &serde_json::Error, operation: Option<usize>, found: Option<ch
     let location = format!("{operation}line {line}, column {}", column.max(1));
     let problem = escape_inline(problem.as_bytes());
     if error.classify() == Category::Data {
-        return format!("{location}: {problem}");
+        return ParseError::Invalid(format!("{location}: {problem}"));
     }
     let cause = match found {
         Some('/' | '#') => "; JSON has no comments",
@@ -114,7 +111,7 @@ fn explain(error: &serde_json::Error, operation: Option<usize>, found: Option<ch
         Some('\'' | '\u{2018}' | '\u{201c}' | '\u{201e}') => "; strings need straight double quotes",
         _ => "",
     };
-    format!("{location}: invalid JSON: {problem}{cause}")
+    ParseError::Invalid(format!("{location}: invalid JSON: {problem}{cause}"))
 }
 
 /// Reads the list of operations.

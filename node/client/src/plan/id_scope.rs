@@ -5,18 +5,18 @@
 
 use std::collections::BTreeMap;
 
-use clap::ValueEnum;
-use quipu_client::Assets;
 use quipu_ledger::asset::{Account, AssetAction, Instruction, InstructionId};
+use quipu_ledger::display::quoted;
 use quipu_ledger::policy::Name;
 
+use super::PlanError;
 use super::prepared::Prepared;
-use crate::error::CliError;
-use crate::records::quoted;
+use crate::client::Assets;
 
 /// Within what the id of a payment is unique.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub(crate) enum IdScope {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IdScope {
     /// All accounts of an owner share their ids.
     #[default]
     Owner,
@@ -26,7 +26,7 @@ pub(crate) enum IdScope {
 
 impl IdScope {
     /// What this scope puts before the id of `instruction`.
-    pub(super) fn prefix(self, instruction: &Instruction) -> String {
+    pub fn prefix(self, instruction: &Instruction) -> String {
         let label = payer(instruction).and_then(|payer| payer.label.as_ref());
         match (self, label) {
             (Self::Account, Some(label)) => format!("{}:", label.as_str()),
@@ -35,7 +35,7 @@ impl IdScope {
     }
 
     /// The id that the ledger stores.
-    pub(super) fn apply(self, written: &Name, instruction: &Instruction) -> Result<Name, CliError> {
+    pub(super) fn apply(self, written: &Name, instruction: &Instruction) -> Result<Name, PlanError> {
         let id = self.prefix(instruction) + written.as_str();
         Name::new(id.as_str()).map_err(|_| {
             let text = format!(
@@ -43,13 +43,13 @@ impl IdScope {
                 quoted(&id),
                 id.len()
             );
-            CliError::usage(text).hint("shorten the id, so that LABEL:ID has at most 64 bytes")
+            PlanError::invalid(text, "shorten the id, so that LABEL:ID has at most 64 bytes")
         })
     }
 }
 
 /// The payer of a transfer or a hold. The ids of other instructions have no scope.
-pub(super) const fn payer(instruction: &Instruction) -> Option<&Account> {
+pub const fn payer(instruction: &Instruction) -> Option<&Account> {
     match &instruction.action {
         AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } => Some(&payment.from),
         _ => None,
@@ -58,12 +58,12 @@ pub(super) const fn payer(instruction: &Instruction) -> Option<&Account> {
 
 /// Gives `prepared` the other form of the id `written`, if its payer's account has used only that one.
 /// `rows` are the instructions of the same import. An id that has paid one of them is not adopted.
-pub(super) async fn adopt_used_form(
+pub async fn adopt_used_form(
     assets: &Assets,
     prepared: &mut Prepared,
     written: &Name,
     rows: &BTreeMap<InstructionId, Instruction>,
-) -> Result<(), CliError> {
+) -> Result<(), PlanError> {
     let forms = [IdScope::Owner, IdScope::Account].map(|scope| scope.apply(written, &prepared.instruction));
     let Some(id) = forms.into_iter().flatten().find(|id| *id != prepared.id.id) else {
         return Ok(());

@@ -5,19 +5,21 @@
 
 use std::collections::BTreeSet;
 
+use quipu_crypto::id::Height;
 use quipu_ledger::asset::InstructionId;
+use quipu_ledger::block::{Block, Items};
 use quipu_ledger::membership::Membership;
 use quipu_ledger::policy::{Name, Owner};
 
+use super::PlanError;
 use super::context::AssetContext;
 use super::draft::{Draft, DraftAction};
 use super::prepared::Prepared;
-use crate::error::CliError;
-use crate::rpc::membership::FetchedMembership;
 
 /// The kinds of owner that the text of an account can mean.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kinds {
+#[non_exhaustive]
+pub enum Kinds {
     /// It has the prefix `member:` or `organisation:`.
     Stated,
     /// It is a bare name.
@@ -25,7 +27,8 @@ pub(super) enum Kinds {
 }
 
 impl Kinds {
-    pub(super) fn of(account: &str) -> Self {
+    /// What the text `OWNER[/LABEL]` can mean.
+    pub fn of(account: &str) -> Self {
         let owner = account.split('/').next().unwrap_or_default();
         if owner.contains(':') {
             Self::Stated
@@ -35,13 +38,13 @@ impl Kinds {
     }
 
     /// Whether a text that now resolves to `current` can have resolved to `other`.
-    pub(super) fn admit(self, current: &Owner, other: &Owner) -> bool {
+    pub fn admit(self, current: &Owner, other: &Owner) -> bool {
         current == other || self == Self::Either && current.name() == other.name()
     }
 }
 
 /// The member and the organisation with the name of `owner`.
-pub(super) fn namesakes(owner: &Owner) -> [Owner; 2] {
+pub fn namesakes(owner: &Owner) -> [Owner; 2] {
     [Owner::Member, Owner::Organisation].map(|kind| kind(owner.name().clone()))
 }
 
@@ -54,33 +57,51 @@ pub(super) fn owners_in(membership: &Membership) -> impl Iterator<Item = Owner> 
 }
 
 /// The owners in earlier memberships, which are read backwards as far as necessary.
-#[derive(Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct PastOwners {
     owners: BTreeSet<Owner>,
-    /// `None` if there is nothing more to read.
-    pub(super) oldest_read: Option<FetchedMembership>,
+    /// The height of the next membership block to read. `None` if there is nothing more to read.
+    unread: Option<Height>,
 }
 
-impl AssetContext<'_> {
+impl PastOwners {
+    /// Starts at the membership before the one in `block`.
+    pub(super) fn before(block: &Block) -> Self {
+        let (owners, unread) = (BTreeSet::new(), previous_membership(block));
+        Self { owners, unread }
+    }
+}
+
+/// The height of the membership before the one in `block`. It must be lower, so that a faulty node cannot cause an endless
+/// loop.
+fn previous_membership(block: &Block) -> Option<Height> {
+    match &block.body().items {
+        Items::Membership(record) => record.before().filter(|before| *before < block.header().height),
+        _ => None,
+    }
+}
+
+impl AssetContext {
     /// Whether an earlier membership lists `owner`, but not the current one. This only improves messages, so the
     /// search ends at a membership that cannot be read.
-    pub(super) async fn has_left(&mut self, owner: &Owner) -> bool {
+    pub async fn has_left(&mut self, owner: &Owner) -> bool {
         if owner.is_listed_in(&self.membership) {
             return false;
         }
         let past = &mut self.past_owners;
         while !past.owners.contains(owner)
-            && let Some(later) = past.oldest_read.take()
-            && let Ok(Some(earlier)) = later.previous(&self.session.client, self.timeout).await
+            && let Some((client, height)) = self.client.as_ref().zip(past.unread.take())
+            && let Ok(earlier) = client.reader(self.timeout).block(height).await
         {
-            past.owners.extend(owners_in(&earlier.membership));
-            past.oldest_read = Some(earlier);
+            past.owners
+                .extend(earlier.block().membership().into_iter().flat_map(owners_in));
+            past.unread = previous_membership(earlier.block());
         }
         past.owners.contains(owner)
     }
 
     /// Says that a former owner has left.
-    pub(super) fn departure(&self, owner: &Owner) -> String {
+    pub fn departure(&self, owner: &Owner) -> String {
         let verb = match owner {
             Owner::Member(_) => "revoked",
             Owner::Organisation(_) => "removed",
@@ -89,7 +110,7 @@ impl AssetContext<'_> {
     }
 
     /// Fails if the draft's payer is a bare name, and only its namesake has used the id.
-    pub(super) async fn check_namesake(&mut self, draft: &Draft, prepared: &Prepared) -> Result<(), CliError> {
+    pub(super) async fn check_namesake(&mut self, draft: &Draft, prepared: &Prepared) -> Result<(), PlanError> {
         let (DraftAction::Transfer(payment) | DraftAction::Hold(payment, _)) = &draft.action else {
             return Ok(());
         };
@@ -105,7 +126,10 @@ impl AssetContext<'_> {
                     "the payer {name} is ambiguous: {shown} has already used the id {}",
                     own.id
                 );
-                return Err(CliError::usage(text).hint(format!("write member:{name} or organisation:{name}")));
+                return Err(PlanError::invalid(
+                    text,
+                    format!("write member:{name} or organisation:{name}"),
+                ));
             }
         }
         Ok(())

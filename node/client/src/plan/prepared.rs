@@ -7,29 +7,35 @@ use quipu_ledger::asset::{
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::{Name, Owner};
 
+use super::PlanError;
 use super::context::AssetContext;
-use crate::error::CliError;
 
 /// An instruction that is ready to be signed.
 #[derive(Clone, Debug)]
-pub(super) struct Prepared {
-    pub(super) namespace: Namespace,
-    pub(super) id: InstructionId,
-    pub(super) instruction: Instruction,
-    pub(super) definition: AssetDefinition,
+#[non_exhaustive]
+pub struct Prepared {
+    /// The namespace that will hold it.
+    pub namespace: Namespace,
+    /// The id, with the owner who uses it.
+    pub id: InstructionId,
+    /// What the ledger executes.
+    pub instruction: Instruction,
+    /// The definition of the asset, which the guards require.
+    pub definition: AssetDefinition,
     /// The issuer who has taken the asset over, if any.
     pub(super) later_issuer: Option<Account>,
-    pub(super) has_random_id: bool,
+    /// The user gave no id, so a repetition would get another one.
+    pub has_random_id: bool,
     /// The deadline was given as a duration, so a repetition computes another one.
     pub(super) has_relative_deadline: bool,
 }
 
 /// The owner under whose ids the signer gives `instruction`.
 async fn acting_owner(
-    context: &mut AssetContext<'_>,
+    context: &mut AssetContext,
     namespace: &Namespace,
     instruction: &Instruction,
-) -> Result<Owner, CliError> {
+) -> Result<Owner, PlanError> {
     if let Some(owner) = instruction.acting_owner() {
         return Ok(owner.clone());
     }
@@ -52,11 +58,11 @@ async fn acting_owner(
 
 impl Prepared {
     /// The instruction with a random id.
-    pub(super) async fn new(
-        context: &mut AssetContext<'_>,
+    pub async fn new(
+        context: &mut AssetContext,
         namespace: &Namespace,
         instruction: Instruction,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, PlanError> {
         let owner = acting_owner(context, namespace, &instruction).await?;
         let id = Name::new(hex::encode(random::bytes::<12>()?))?;
         Ok(Self {
@@ -84,26 +90,28 @@ impl Prepared {
         asset::issuer_guard(namespace, asset, issuer).filter(|_| !changes)
     }
 
-    pub(super) fn to_put(&self) -> Operation {
+    /// The operation that gives the instruction, without its guards.
+    pub fn to_put(&self) -> Operation {
         self.instruction.to_put(&self.namespace, &self.id)
     }
 
-    pub(super) fn guards(&self) -> Result<[Operation; 2], CliError> {
+    pub(super) fn guards(&self) -> Result<[Operation; 2], PlanError> {
         asset::guards(&self.namespace, &self.instruction.asset, &self.definition).ok_or_else(|| {
-            CliError::usage(format!(
-                "the name '{}' is too long for an assets namespace",
-                self.namespace
-            ))
+            PlanError::invalid(
+                format!("the name '{}' is too long for an assets namespace", self.namespace),
+                "",
+            )
         })
     }
 
     /// The operations of a transaction that has only this instruction.
-    pub(super) fn operations(&self) -> Result<Vec<Operation>, CliError> {
+    pub fn operations(&self) -> Result<Vec<Operation>, PlanError> {
         let guards = self.guards()?.into_iter().chain(self.issuer_guard(&[self]));
         Ok([self.to_put()].into_iter().chain(guards).collect())
     }
 
-    pub(super) const fn payment(&self) -> Option<&Payment> {
+    /// The payer, the payee and the amount, if the instruction has them.
+    pub const fn payment(&self) -> Option<&Payment> {
         match &self.instruction.action {
             AssetAction::Transfer(payment)
             | AssetAction::Hold { payment, .. }
@@ -115,7 +123,7 @@ impl Prepared {
     }
 
     /// Whether `stored`, which has this instruction's id, is what the user asks for again.
-    pub(super) fn is_repeat_of(&self, stored: &Instruction) -> bool {
+    pub fn is_repeat_of(&self, stored: &Instruction) -> bool {
         match &stored.action {
             AssetAction::Hold { payment, .. } if self.has_relative_deadline => {
                 stored.asset == self.instruction.asset && self.payment() == Some(payment)
@@ -130,12 +138,12 @@ impl Prepared {
     }
 
     /// A number of the smallest unit as text, such as `12.50 EUR`.
-    pub(super) fn money(&self, units: i128) -> String {
+    pub fn money(&self, units: i128) -> String {
         format!("{} {}", self.definition.decimals.format(units), self.instruction.asset)
     }
 
     /// The instruction in words.
-    pub(super) fn words(&self) -> String {
+    pub fn words(&self) -> String {
         let found = asset::instructions_in(&self.operations().unwrap_or_default());
         found.iter().map(ToString::to_string).collect()
     }

@@ -4,27 +4,33 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use quipu_ledger::asset::{Amount, AssetAction, Instruction, InstructionId, Payment};
+use quipu_ledger::display::short_list;
 use quipu_ledger::policy::{Detail, Name, Owner};
 
-use super::context::{AssetContext, CONCURRENT_READS};
-use super::draft::{Draft, read_amount};
+use super::PlanError;
+use super::context::AssetContext;
+use super::draft::Draft;
 use super::owners::owners_in;
 use super::prepared::Prepared;
-use crate::error::CliError;
-use crate::rpc::claims::parse_owner;
-use crate::rpc::origin::short_list;
+use super::text::{read_amount, read_owner};
+use crate::client::claims::CONCURRENT_READS;
 
-/// A refund as the user writes it. `from` and `to` are the accounts of the refund, not those of the payment.
+/// A refund as the user writes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DraftRefund {
-    pub(crate) original: Name,
-    /// The owner of the id `original`.
-    pub(crate) owner: Option<String>,
-    pub(crate) asset: Option<Name>,
-    pub(crate) from: Option<String>,
-    pub(crate) to: Option<String>,
+#[non_exhaustive]
+pub struct DraftRefund {
+    /// The id of the payment.
+    pub original: Name,
+    /// The owner of that id.
+    pub owner: Option<String>,
+    /// The payment's asset.
+    pub asset: Option<Name>,
+    /// The account that received the payment.
+    pub from: Option<String>,
+    /// The account to pay back.
+    pub to: Option<String>,
     /// `None` stands for all that has not been refunded.
-    pub(crate) amount: Option<String>,
+    pub amount: Option<String>,
 }
 
 /// A payment that can be refunded.
@@ -35,13 +41,26 @@ struct Refundable {
 }
 
 impl DraftRefund {
+    /// A refund of what is left of the payment `original`.
+    #[must_use]
+    pub const fn of(original: Name) -> Self {
+        Self {
+            original,
+            owner: None,
+            asset: None,
+            from: None,
+            to: None,
+            amount: None,
+        }
+    }
+
     /// The asset and the action. `earlier` are the instructions before `draft` in its transaction and namespace.
     pub(super) async fn resolve(
         &self,
         draft: &Draft,
-        context: &mut AssetContext<'_>,
+        context: &mut AssetContext,
         earlier: &[&Prepared],
-    ) -> Result<(Name, AssetAction), CliError> {
+    ) -> Result<(Name, AssetAction), PlanError> {
         if context.is_offline() {
             return self.resolve_offline(draft, context).await;
         }
@@ -59,11 +78,8 @@ impl DraftRefund {
             payment: paid,
         } = self.find(draft, context, earlier, known_owner).await?;
         let amount = if let Some(text) = &self.amount {
-            read_amount(
-                text,
-                &asset,
-                context.definition(&draft.namespace, &asset).await?.decimals,
-            )?
+            let decimals = context.definition(&draft.namespace, &asset).await?.decimals;
+            read_amount(text, &asset, decimals)?
         } else {
             let refunded = context.assets(&draft.namespace).await?.refunded(&original).await?;
             // The first attempt has left nothing, so a repetition takes its amount.
@@ -71,7 +87,11 @@ impl DraftRefund {
                 .or(known_amount)
                 .ok_or_else(|| {
                     let text = format!("the payment {} has already been refunded in full", original.id);
-                    CliError::refused(Detail::ExceedsPayment, text).hint("`quipu asset statement` shows the refunds")
+                    PlanError::refused(
+                        Detail::ExceedsPayment,
+                        text,
+                        "`quipu asset statement` shows the refunds",
+                    )
                 })?
         };
         let (from, to) = (paid.to, paid.from);
@@ -79,8 +99,8 @@ impl DraftRefund {
         Ok((asset, AssetAction::Refund { original, payment }))
     }
 
-    fn stated_owner(&self, context: &AssetContext<'_>) -> Result<Option<Owner>, CliError> {
-        let parse = |text| parse_owner("the owner", text, &context.membership);
+    fn stated_owner(&self, context: &AssetContext) -> Result<Option<Owner>, PlanError> {
+        let parse = |text| read_owner("the owner", text, &context.membership);
         self.owner.as_deref().map(parse).transpose()
     }
 
@@ -88,10 +108,13 @@ impl DraftRefund {
     async fn resolve_offline(
         &self,
         draft: &Draft,
-        context: &mut AssetContext<'_>,
-    ) -> Result<(Name, AssetAction), CliError> {
+        context: &mut AssetContext,
+    ) -> Result<(Name, AssetAction), PlanError> {
         let (Some(asset), Some(to), Some(amount)) = (&self.asset, &self.to, &self.amount) else {
-            return Err(CliError::usage("--offline cannot read the payment").hint("give the amount, --to and --asset"));
+            return Err(PlanError::invalid(
+                "--offline cannot read the payment",
+                "give the amount, --to and --asset",
+            ));
         };
         let payment = Payment {
             from: context.account(self.from.as_deref())?,
@@ -112,10 +135,10 @@ impl DraftRefund {
     async fn find(
         &self,
         draft: &Draft,
-        context: &mut AssetContext<'_>,
+        context: &mut AssetContext,
         earlier: &[&Prepared],
         known_owner: Option<Owner>,
-    ) -> Result<Refundable, CliError> {
+    ) -> Result<Refundable, PlanError> {
         let (assets, name) = (context.assets(&draft.namespace).await?, &self.original);
         let account = |text: Option<&str>| text.map(|text| context.account(Some(text))).transpose();
         let (payer, payee) = (account(self.to.as_deref())?, account(self.from.as_deref())?);
@@ -132,7 +155,7 @@ impl DraftRefund {
             };
             let stored = assets.instruction(&id).await?.map(|stored| stored.value);
             let pending = || Some(earlier.iter().find(|it| it.id == id)?.instruction.clone());
-            Ok::<_, CliError>(stored.or_else(pending).and_then(|made| refundable(id, made)))
+            Ok::<_, PlanError>(stored.or_else(pending).and_then(|made| refundable(id, made)))
         };
         let reads = Vec::from_iter(owners.into_iter().map(&read));
         let found: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
@@ -146,18 +169,12 @@ impl DraftRefund {
         }
         if found.len() > 1 {
             let owners = short_list(&found, ", ", |it| context.show_owner(&it.id.owner));
-            return Err(
-                CliError::usage(format!("several owners have a payment {name}: {owners}")).hint(
-                    "choose one with --owner: the id of a transfer is its payer's, and that of a post its payee's",
-                ),
-            );
+            return Err(PlanError::SeveralPayments(name.clone(), owners));
         }
         found.pop().ok_or_else(|| {
-            CliError::refused(
+            PlanError::refused(
                 Detail::UnknownPayment,
                 format!("there is no such transfer or post {name}"),
-            )
-            .hint(
                 "use the id that `quipu asset statement` shows, which for a hold is that of its post; if the payer has \
                  left the network, name its account with --to",
             )

@@ -1,44 +1,36 @@
-//! Gives the gateway the parser and the planner of `tx apply`, so that an operation means the same in both.
+//! The [`Planner`] of `quipu gateway`. It uses the parser and the planner of `quipu tx apply`, so that an operation means
+//! the same in both.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::iter::repeat_n;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_client::linked::Ledgers;
-use quipu_gateway::{Connect, Draft, PlanError, PlanOptions, Planned, Planner, Source};
-use quipu_genesis::Genesis;
+use quipu_client::plan::{self, AssetContext, DraftAction, Plan, Step};
+use quipu_client::protocol::CloseCode;
+use quipu_client::{ClaimError, ClientError, ReadError};
+use quipu_crypto::key::PublicKey;
 use quipu_ledger::operation::Namespace;
 
-use crate::args::GlobalArgs;
-use crate::commands::data::asset::context::{AssetContext, KnownAssets};
-use crate::commands::data::asset::draft::DraftAction;
-use crate::commands::data::asset::plan::{Plan, Step};
-use crate::commands::data::tx::apply::file;
-use crate::error::{CliError, ExitKind};
-use crate::output::{Output, OutputFormat};
-use crate::rpc::claims::ClaimArgs;
-use crate::session::keys::{connect_key, load_signer};
-use crate::session::{SUBMIT_TIMEOUT, Session};
+use super::{Draft, PlanError, PlanOptions, Planned, Planner, Source};
 
 /// The age of the cached membership and assets at which one transfer reads them again, while others go on.
 const REFRESH_AGE: Duration = Duration::from_secs(1);
 /// The age from which no transfer uses them.
 const MAX_AGE: Duration = Duration::from_secs(2);
-/// Drops the notes that the planner has for a terminal.
-const SILENT: Output = Output::new(OutputFormat::Json);
 
-struct MemberPlanner {
-    session: Session,
+/// Plans the transactions of the member who signs for the first of its ledgers.
+pub struct MemberPlanner {
     ledgers: Ledgers,
+    sender: PublicKey,
+    read_timeout: Duration,
     cache: Mutex<Option<AssetCache>>,
 }
 
 struct AssetCache {
-    known: KnownAssets,
+    known: AssetContext,
     read_at: Instant,
     is_refreshing: bool,
 }
@@ -48,23 +40,6 @@ struct Steps<'p> {
     steps: Vec<Step>,
 }
 
-/// Opens keys as `--key` does.
-pub(super) fn connector(global: &GlobalArgs, genesis: Genesis) -> Result<Connect, CliError> {
-    let (connection_key, global) = (connect_key(global)?, global.clone());
-    let open = move |key: &str| -> Result<Box<dyn Planner>, CliError> {
-        let key = load_signer(&global, key.as_ref())?;
-        let connection_key = Arc::clone(connection_key.as_ref().unwrap_or(&key));
-        let session = Session::connect(genesis.clone(), connection_key, global.contacts(), global.timeout)?;
-        let session = session.signing_with(key);
-        Ok(Box::new(MemberPlanner {
-            ledgers: session.ledgers(&global, global.timeout.unwrap_or(SUBMIT_TIMEOUT)),
-            session,
-            cache: Mutex::default(),
-        }))
-    };
-    Ok(Arc::new(move |key| open(key).map_err(|error| with_hint(&error))))
-}
-
 impl Planner for MemberPlanner {
     fn ledgers(&self) -> &Ledgers {
         &self.ledgers
@@ -72,23 +47,35 @@ impl Planner for MemberPlanner {
 
     fn parse(&self, source: Source<'_>, namespace: &Namespace) -> Result<Box<dyn Draft + '_>, String> {
         let steps = match source {
-            Source::List(object) => file::parse_field(object, namespace)?,
-            Source::One(operation) => vec![file::parse_operation(operation, namespace)?],
+            Source::List(object) => plan::parse_field(object, namespace),
+            Source::One(operation) => plan::parse_operation(operation, namespace).map(|step| vec![step]),
         };
+        let steps = steps.map_err(|error| error.to_string())?;
         Ok(Box::new(Steps { planner: self, steps }))
     }
 }
 
 impl MemberPlanner {
+    /// `read_timeout` applies to each read of the membership or of an asset.
+    #[must_use]
+    pub fn new(ledgers: Ledgers, read_timeout: Duration) -> Self {
+        Self {
+            sender: ledgers.first().signer().public(),
+            ledgers,
+            read_timeout,
+            cache: Mutex::default(),
+        }
+    }
+
     /// The cache and when it was read, unless this caller should read it again.
-    fn cached(&self) -> Option<(KnownAssets, Instant)> {
+    fn cached(&self) -> Option<(AssetContext, Instant)> {
         let mut cache = self.cache.lock();
         let cache = cache.as_mut().filter(|cache| cache.read_at.elapsed() < MAX_AGE)?;
         let is_usable = cache.read_at.elapsed() < REFRESH_AGE || std::mem::replace(&mut cache.is_refreshing, true);
         is_usable.then(|| (cache.known.clone(), cache.read_at))
     }
 
-    fn remember(&self, known: KnownAssets, read_at: Instant) {
+    fn remember(&self, known: AssetContext, read_at: Instant) {
         match &mut *self.cache.lock() {
             Some(cache) if cache.read_at > read_at => {}
             Some(cache) if cache.read_at == read_at => cache.known = known,
@@ -117,11 +104,9 @@ impl Draft for Steps<'_> {
             if options.owned.is_empty() && options.owner.is_none() {
                 return Ok(planned);
             }
-            let (session, timeout) = (&self.planner.session, self.planner.ledgers.first().timeout);
-            let claims = ClaimArgs { owner: options.owner };
-            let claims = claims.online(session, timeout);
-            let claimed = Box::pin(claims.add_in(&options.owned, &planned.operations)).await;
-            let claimed = claimed.map_err(CliError::from)?;
+            let (ledger, owner) = (self.planner.ledgers.first(), options.owner.as_deref());
+            let claims = ledger.client.claims(self.planner.sender, owner, ledger.timeout);
+            let claimed = Box::pin(claims.add_in(&options.owned, &planned.operations)).await?;
             Ok(Planned {
                 origins: repeat_n(None, claimed.added).chain(planned.origins).collect(),
                 operations: claimed.operations,
@@ -130,13 +115,10 @@ impl Draft for Steps<'_> {
     }
 }
 
-impl<'p> Steps<'p> {
+impl Steps<'_> {
     /// The plan, if there are only puts, deletes and requires.
     fn plain(&self) -> Option<Planned> {
-        let operations = self.steps.iter().map(|step| match step {
-            Step::Operation(operation) => Some(operation.clone()),
-            _ => None,
-        });
+        let operations = self.steps.iter().map(|step| step.operation().cloned());
         Some(Planned {
             operations: operations.collect::<Option<_>>()?,
             origins: (0..).take(self.steps.len()).map(Some).collect(),
@@ -144,8 +126,8 @@ impl<'p> Steps<'p> {
     }
 
     /// Only transfers use the cache. With an outdated issuer, for example, an issue would pay from the wrong account.
-    async fn resolve(&self, options: &PlanOptions<'_>) -> Result<Planned, CliError> {
-        let (planner, session) = (self.planner, &self.planner.session);
+    async fn resolve(&self, options: &PlanOptions<'_>) -> Result<Planned, PlanError> {
+        let (planner, client) = (self.planner, &self.planner.ledgers.first().client);
         let uses_cache = self.steps.iter().all(|step| match step {
             Step::Instruction(draft) => matches!(draft.action, DraftAction::Transfer(_)),
             step => matches!(step, Step::Operation(_)),
@@ -153,13 +135,12 @@ impl<'p> Steps<'p> {
         let mut cached = uses_cache.then(|| planner.cached()).flatten();
         let (plan, read_at) = loop {
             let Some((known, read_at)) = cached.take() else {
-                let (read_at, context) = (Instant::now(), AssetContext::online(session, SILENT).await?);
+                let read_at = Instant::now();
+                let context = AssetContext::online(client, planner.sender, planner.read_timeout).await?;
                 break (self.build(context, options).await?, read_at);
             };
             // An unknown party may have joined since the membership was read.
-            let plan = self
-                .build(AssetContext::resume(session, SILENT, known), options)
-                .await?;
+            let plan = self.build(known, options).await?;
             if plan.knows_all_parties() {
                 break (plan, read_at);
             }
@@ -169,55 +150,73 @@ impl<'p> Steps<'p> {
             origins: plan.step_numbers().map(|number| number.try_into().ok()).collect(),
         };
         if uses_cache {
-            planner.remember(plan.into_known(), read_at);
+            planner.remember(plan.into_context(), read_at);
         }
         Ok(planned)
     }
 
-    async fn build(&self, context: AssetContext<'p>, options: &PlanOptions<'_>) -> Result<Plan<'p>, CliError> {
+    async fn build(&self, context: AssetContext, options: &PlanOptions<'_>) -> Result<Plan, PlanError> {
         let mut plan = Plan::new(context);
         for (number, step) in self.steps.iter().enumerate() {
+            if step.needs_memo() && !options.has_memo {
+                return Err(PlanError::Invalid(
+                    "a forced transfer needs a reason in `memo`".to_owned(),
+                ));
+            }
             let (mut step, id) = (step.clone(), (options.default_id)(number));
             if let Step::Instruction(draft) = &mut step {
                 match draft.action {
-                    DraftAction::Order(_) if !options.has_memo => {
-                        return Err(CliError::usage("a forced transfer needs a reason in `memo`"));
-                    }
                     // These get the default id afterwards, which saves the reads for other spellings of a written id.
                     DraftAction::Transfer(_) | DraftAction::Hold(..) => {}
                     _ => draft.id = draft.id.take().or_else(|| id.clone()),
                 }
             }
-            plan.add(&step, None).await.map_err(|error| CliError {
-                message: format!("operation {number}: {}", error.message),
-                ..error
-            })?;
+            let added = plan.add(&step).await;
+            added.map_err(|error| convert(&error, format!("operation {number}: {error}")))?;
             plan.make_repeatable(id.as_ref()).await?;
         }
         Ok(plan)
     }
 }
 
-fn with_hint(error: &CliError) -> String {
-    format!("{}; {}", error.message, error.hint)
-        .trim_end_matches("; ")
-        .to_owned()
+/// The error for a failed plan, with `message` as its text.
+fn convert(error: &plan::PlanError, message: String) -> PlanError {
+    match error {
+        plan::PlanError::Read(error) => unreadable(error, message),
+        plan::PlanError::Random(_) => PlanError::Unavailable(message),
+        plan::PlanError::Refused(detail, ..) => PlanError::Refused(detail.code(), message),
+        plan::PlanError::WrongPolicy(_) => PlanError::Refused("wrong_policy", message),
+        plan::PlanError::LevelTooLow(_) => PlanError::Refused("level_too_low", message),
+        _ => invalid(message, &error.hint(|field| format!("`{field}`"))),
+    }
 }
 
-impl From<CliError> for PlanError {
-    fn from(error: CliError) -> Self {
-        match (error.exit, &error.code) {
-            // A request has these two options as fields.
-            (ExitKind::Usage, _) => Self::Invalid(
-                with_hint(&error)
-                    .replace("--owner", "`owner`")
-                    .replace("--from", "`from`"),
-            ),
-            (ExitKind::Rejected, Cow::Borrowed("stranger" | "unknown_member")) => Self::NotAMember,
-            (ExitKind::Rejected, Cow::Borrowed(code)) => {
-                Self::Refused(error.detail.map_or(code, |detail| detail.code()), error.message)
-            }
-            _ => Self::Unavailable(error.message),
+fn invalid(message: String, hint: &str) -> PlanError {
+    match hint {
+        "" => PlanError::Invalid(message),
+        _ => PlanError::Invalid(format!("{message}; {hint}")),
+    }
+}
+
+fn unreadable(error: &ReadError, message: String) -> PlanError {
+    match error {
+        ReadError::Client(ClientError::Refused { code, .. }) if *code == CloseCode::Stranger => PlanError::NotAMember,
+        _ => PlanError::Unavailable(message),
+    }
+}
+
+impl From<plan::PlanError> for PlanError {
+    fn from(error: plan::PlanError) -> Self {
+        convert(&error, error.to_string())
+    }
+}
+
+impl From<ClaimError> for PlanError {
+    fn from(error: ClaimError) -> Self {
+        match &error {
+            ClaimError::Read(cause) => unreadable(cause, error.to_string()),
+            ClaimError::NotAMember => Self::NotAMember,
+            _ => invalid(error.to_string(), &error.hint()),
         }
     }
 }

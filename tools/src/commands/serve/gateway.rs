@@ -1,15 +1,17 @@
 //! `quipu gateway`: runs the server of the `quipu-gateway` crate.
 
-mod planner;
 mod token;
 
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand, value_parser};
-use quipu_gateway::{ConfigFile, LogWriter, PrivateValues, Server, Settings, StartError};
+use quipu_gateway::{
+    ConfigFile, Connect, LogWriter, MemberPlanner, Planner, PrivateValues, Server, Settings, StartError,
+};
 use quipu_genesis::Genesis;
 use quipu_node::config::http::Tls;
 use serde::Serialize;
@@ -21,8 +23,9 @@ use crate::commands::devnet::shards::{http_urls, shard_dirs};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_duration, to_json};
+use crate::session::keys::{connect_key, load_signer};
 use crate::session::ledgers::DEVELOPMENT_NAME;
-use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, genesis_of};
+use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, genesis_of};
 
 #[derive(Args, Debug)]
 #[command(subcommand_negates_reqs = true)]
@@ -124,7 +127,7 @@ impl Gateway {
             dir,
             network: genesis.network_id(),
             node_urls: node_urls(global, &genesis),
-            connect: planner::connector(global, genesis)?,
+            connect: connector(global, genesis)?,
             development_key,
             listen: self.listen,
             tls: tls.map(|(certificate, key)| Tls { certificate, key }),
@@ -162,6 +165,26 @@ impl Gateway {
         let given = self.key.as_ref().filter(|path| !path.as_os_str().is_empty());
         Some(given.unwrap_or(&default).display().to_string())
     }
+}
+
+/// Opens keys as `--key` does.
+fn connector(global: &GlobalArgs, genesis: Genesis) -> Result<Connect, CliError> {
+    let (connection_key, global) = (connect_key(global)?, global.clone());
+    let open = move |key: &str| -> Result<Box<dyn Planner>, CliError> {
+        let key = load_signer(&global, key.as_ref())?;
+        let connection_key = Arc::clone(connection_key.as_ref().unwrap_or(&key));
+        let session = Session::connect(genesis.clone(), connection_key, global.contacts(), global.timeout)?;
+        let ledgers = session
+            .signing_with(key)
+            .ledgers(&global, global.timeout.unwrap_or(SUBMIT_TIMEOUT));
+        let read_timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        Ok(Box::new(MemberPlanner::new(ledgers, read_timeout)))
+    };
+    let text = |error: CliError| match error.hint.as_str() {
+        "" => error.message,
+        hint => format!("{}; {hint}", error.message),
+    };
+    Ok(Arc::new(move |key| open(key).map_err(text)))
 }
 
 /// The URLs of the nodes' HTTP APIs if `--network` is a development network.

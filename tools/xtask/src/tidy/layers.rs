@@ -70,7 +70,7 @@ const LAYERS: &[Layers] = &[
         source: "node/client/src",
         parent: &[],
         order: &[
-            "linked private witness",
+            "linked plan private witness",
             "client",
             "backoff",
             "transport process_usage ssh_agent",

@@ -8,11 +8,8 @@ use quipu_ledger::policy::Name;
 use serde::Deserialize;
 use serde::de::{Deserializer, Error, Visitor};
 
-use crate::commands::data::asset::draft::{
-    Draft, DraftAction, DraftDefinition, DraftPayment, HoldReference, read_deadline, read_decimals, read_name,
-};
-use crate::commands::data::asset::id_scope::IdScope;
-use crate::commands::data::asset::refund::DraftRefund;
+use crate::plan::text::{read_deadline, read_decimals, read_name};
+use crate::plan::{Draft, DraftAction, DraftDefinition, DraftPayment, DraftRefund, HoldReference, IdScope};
 
 /// The values of `op` that are instructions.
 pub(super) const INSTRUCTIONS: [&str; 14] = [
@@ -62,14 +59,11 @@ impl NamedFields<'_> {
     pub(super) fn draft(&mut self, namespace: Namespace) -> Result<Draft, String> {
         let op = self.op;
         let action = match op {
-            "define" => DraftAction::Define(
-                self.asset()?,
-                DraftDefinition {
-                    issuer: self.optional("issuer"),
-                    decimals: read_decimals(&self.required("decimals")?)?,
-                    cap: self.optional("cap"),
-                },
-            ),
+            "define" => {
+                let (asset, decimals) = (self.asset()?, read_decimals(&self.required("decimals")?)?);
+                let (issuer, cap) = (self.optional("issuer"), self.optional("cap"));
+                DraftAction::Define(asset, DraftDefinition::new(issuer, decimals, cap))
+            }
             "open" => DraftAction::Open(self.asset()?, self.optional("account")),
             "issue" => DraftAction::Issue(self.payment()?),
             "transfer" => DraftAction::Transfer(self.payment()?),
@@ -78,7 +72,7 @@ impl NamedFields<'_> {
             "refund" => DraftAction::Refund(DraftRefund {
                 original: read_name(&self.required("original")?)?,
                 owner: self.optional("owner"),
-                asset: self.optional("asset").as_deref().map(read_name).transpose()?,
+                asset: self.name("asset")?,
                 from: self.optional("from"),
                 to: self.optional("to"),
                 amount: self.optional("amount"),
@@ -93,7 +87,7 @@ impl NamedFields<'_> {
             "accept-issuer" => DraftAction::TakeOver(self.asset()?, self.optional("account")),
             _ => DraftAction::Void(self.hold()?),
         };
-        let id = self.optional("id").as_deref().map(read_name).transpose()?;
+        let id = self.name("id")?;
         let id_scope = matches!(op, "transfer" | "hold").then(|| self.optional("id_scope"));
         let id_scope = match id_scope.flatten().as_deref() {
             None | Some("owner") => IdScope::Owner,
@@ -110,6 +104,10 @@ impl NamedFields<'_> {
 
     fn flag(&mut self, name: &str) -> bool {
         self.optional(name).is_some_and(|text| text == "true")
+    }
+
+    fn name(&mut self, field: &str) -> Result<Option<Name>, String> {
+        self.optional(field).as_deref().map(read_name).transpose()
     }
 
     fn asset(&mut self) -> Result<Name, String> {
@@ -134,11 +132,8 @@ impl NamedFields<'_> {
     }
 
     fn hold(&mut self) -> Result<HoldReference, String> {
-        Ok(HoldReference {
-            hold: read_name(&self.required("hold")?)?,
-            asset: self.optional("asset").as_deref().map(read_name).transpose()?,
-            from: self.optional("from"),
-        })
+        let hold = read_name(&self.required("hold")?)?;
+        Ok(HoldReference::new(hold, self.name("asset")?, self.optional("from")))
     }
 }
 

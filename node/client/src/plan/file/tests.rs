@@ -5,16 +5,18 @@ use quipu_crypto::id::Height;
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
 use serde_json::{Value, json};
 
-use super::{EXAMPLE, Step, file};
-use crate::output::format::{bytes_json, with_fields};
+use crate::plan::{Step, file};
+
+const EXAMPLE: &str = r#"[{"op": "require", "key": "a", "absent": true}, {"op": "put", "key": "a", "value": "1"}]"#;
+
+fn bytes_json(bytes: &[u8]) -> Value {
+    str::from_utf8(bytes).map_or_else(|_| json!({"hex": hex::encode(bytes)}), Value::from)
+}
 
 fn parse(bytes: impl AsRef<[u8]>) -> Result<Vec<Operation>, String> {
-    let steps = file::parse(bytes.as_ref(), &Namespace::new("other").unwrap()).map_err(|error| error.to_string())?;
-    let operations = steps.into_iter().filter_map(|(_, step)| match step {
-        Step::Operation(operation) => Some(operation),
-        _ => None,
-    });
-    Ok(operations.collect())
+    let steps =
+        file::parse_file(bytes.as_ref(), &Namespace::new("other").unwrap()).map_err(|error| error.to_string())?;
+    Ok(steps.iter().filter_map(|(_, step)| step.operation().cloned()).collect())
 }
 
 fn operation() -> impl Strategy<Value = (Operation, Value)> {
@@ -29,41 +31,37 @@ fn operation() -> impl Strategy<Value = (Operation, Value)> {
         |(kind, name, key, value, (height, position))| {
             let namespace = Namespace::new(name.as_deref().unwrap_or("other")).unwrap();
             let op = ["put", "delete"].get(kind).unwrap_or(&"require");
-            let common = json!({"op": op, "key": bytes_json(&key), "namespace": name});
+            let mut object = json!({"op": op, "key": bytes_json(&key), "namespace": name});
             let version = Version {
                 height: Height(height),
                 position,
             };
-            let (condition, field) = match kind {
+            let (condition, field, content) = match kind {
                 0 => {
-                    let json = with_fields(common, [("value", bytes_json(&value))]);
-                    return (Operation::Put { namespace, key, value }, json);
+                    object["value"] = bytes_json(&value);
+                    return (Operation::Put { namespace, key, value }, object);
                 }
-                1 => return (Operation::Delete { namespace, key }, common),
-                2 => (Condition::Absent, ("absent", json!(true))),
-                3 => (Condition::Present, ("present", json!(true))),
-                4 => (Condition::Value(value.clone()), ("value", bytes_json(&value))),
-                5 => (Condition::Version(version), ("version", json!(version.to_string()))),
+                1 => return (Operation::Delete { namespace, key }, object),
+                2 => (Condition::Absent, "absent", json!(true)),
+                3 => (Condition::Present, "present", json!(true)),
+                4 => (Condition::Value(value.clone()), "value", bytes_json(&value)),
+                5 => (Condition::Version(version), "version", json!(version.to_string())),
                 6 => {
-                    let (height, position) = (version.height.to_string(), version.position.to_string());
-                    (
-                        Condition::Version(version),
-                        ("version", json!({"height": height, "position": position})),
-                    )
+                    let parts = json!({"height": height.to_string(), "position": position.to_string()});
+                    (Condition::Version(version), "version", parts)
                 }
-                _ => (
-                    Condition::Version(version),
-                    ("version", json!({"height": height, "position": position})),
-                ),
+                _ => {
+                    let parts = json!({"height": height, "position": position});
+                    (Condition::Version(version), "version", parts)
+                }
             };
-            (
-                Operation::Require {
-                    namespace,
-                    key,
-                    condition,
-                },
-                with_fields(common, [field]),
-            )
+            object[field] = content;
+            let require = Operation::Require {
+                namespace,
+                key,
+                condition,
+            };
+            (require, object)
         },
     )
 }

@@ -1,6 +1,8 @@
 //! `asset balance`: the balance of an account, now or earlier, optionally with a proof.
 
 use clap::Args;
+use quipu_client::plan::AssetContext;
+use quipu_client::plan::text::read_name;
 use quipu_client::protocol::Consistency;
 use quipu_ledger::asset::{AccountStatus, RecordKey};
 use quipu_ledger::codec;
@@ -8,8 +10,6 @@ use quipu_ledger::policy::{Name, Policy};
 use quipu_ledger::state::StateKey;
 use quipu_node::api::http::view::AccountView;
 
-use super::context::AssetContext;
-use super::draft::read_name;
 use super::reader::AssetReadArgs;
 use crate::args::GlobalArgs;
 use crate::commands::audit::proof::ProofArgs;
@@ -17,7 +17,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{with_fields, without};
 use crate::rpc::locks::LockHolder;
-use crate::session::READ_TIMEOUT;
+use crate::session::Session;
 
 #[derive(Args, Debug)]
 pub(crate) struct ShowBalance {
@@ -34,31 +34,27 @@ pub(crate) struct ShowBalance {
 
 impl ShowBalance {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        self.reading
-            .run(global, output, async |context| self.show(context, output).await)
+        self.reading.run(global, async |session, context| {
+            self.show(session, context, output).await
+        })
     }
 
-    async fn show(&self, context: &mut AssetContext<'_>, output: Output) -> Result<(), CliError> {
+    async fn show(&self, session: &Session, context: &mut AssetContext, output: Output) -> Result<(), CliError> {
         let (namespace, asset, at) = (&self.reading.namespace, &self.asset, self.reading.at);
         let account = context.account(self.account.as_deref())?;
-        let (session, record) = (context.session, RecordKey::Account(account.clone(), asset.clone()));
+        let (record, timeout) = (RecordKey::Account(account.clone(), asset.clone()), context.timeout);
         let holder = async {
             let Some(balances) = Policy::Assets.companion(namespace) else {
                 return Ok(LockHolder::default());
             };
-            let (key, timeout) = (
-                StateKey::new(&balances, &codec::encode(&record)),
-                session.timeout.unwrap_or(READ_TIMEOUT),
-            );
+            let key = StateKey::new(&balances, &codec::encode(&record));
             Ok(LockHolder::read(&session.client, &key, (at, Consistency::Linearizable), timeout).await)
         };
         let (definition, holder) = tokio::try_join!(context.definition(namespace, asset), holder)?;
         let decimals = definition.decimals;
         holder.note(output, "the account");
         let (found, proof) = if self.proving.proof {
-            let fetched = self
-                .proving
-                .fetch_balance(context.session, namespace, asset, &account, at);
+            let fetched = self.proving.fetch_balance(session, namespace, asset, &account, at);
             let (proven, read) = fetched.await?;
             output.note(proven.text() + &read.file_line());
             let found = |balance| (balance, proven.definition.decimals, read.state.height);

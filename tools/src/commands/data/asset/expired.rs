@@ -4,6 +4,7 @@
 
 use futures_util::{StreamExt as _, stream};
 use quipu_client::ReadOptions;
+use quipu_client::plan::Prepared;
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::asset::{AssetAction, Instruction, Payment};
 use quipu_ledger::operation::Namespace;
@@ -11,15 +12,15 @@ use quipu_ledger::policy::{Detail, Name};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::context::AssetContext;
 use super::list::{HOLD_COLUMNS, hold_row, table_of};
-use super::prepared::Prepared;
+use super::plan::online_context;
 use crate::args::GlobalArgs;
 use crate::commands::data::tx::send::{Executed, SendArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{time_text, to_json, with_fields};
 use crate::rpc::{chain_time, refusal};
+use crate::session::Session;
 
 /// Maximum number of voids that await a response.
 const MAX_IN_FLIGHT: usize = 64;
@@ -47,13 +48,10 @@ impl ExpiredHolds<'_> {
     pub(super) fn void(&self, sending: &SendArgs, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = sending.open(global)?;
         session.run(async {
-            let (time, voids, rows) = self.find(&mut AssetContext::online(&session, output).await?).await?;
+            let (time, voids, rows) = self.find(&session).await?;
             let send = async |void: &Prepared| {
-                result_of(
-                    &sending
-                        .execute(&session, global, output, &void.operations()?, None)
-                        .await?,
-                )
+                let operations = void.operations()?;
+                result_of(&sending.execute(&session, global, output, &operations, None).await?)
             };
             let to_send = voids.iter().filter(|_| !self.is_dry_run);
             let (mut sent, mut results) = (stream::iter(to_send).map(&send).buffered(MAX_IN_FLIGHT), Vec::new());
@@ -70,7 +68,8 @@ impl ExpiredHolds<'_> {
     }
 
     /// The time of a fresh block, and the voids and the JSON of the holds that have expired by then.
-    async fn find(&self, context: &mut AssetContext<'_>) -> Result<(TimeMs, Vec<Prepared>, Vec<Value>), CliError> {
+    async fn find(&self, session: &Session) -> Result<(TimeMs, Vec<Prepared>, Vec<Value>), CliError> {
+        let context = &mut online_context(session).await?;
         let assets = context.assets(self.namespace).await?;
         if let Some(asset) = self.asset {
             context.definition(self.namespace, asset).await?;
@@ -78,7 +77,7 @@ impl ExpiredHolds<'_> {
         let mut holds = assets.holds(&ReadOptions::default()).await?.items;
         holds.retain(|(_, open)| self.asset.is_none_or(|asset| *asset == open.asset));
         let deadlines = holds.iter().map(|(_, open)| open.deadline).collect();
-        let time = chain_time::advance(context.session, &deadlines, context.timeout).await?;
+        let time = chain_time::advance(session, &deadlines, context.timeout).await?;
         let (mut voids, mut rows) = (Vec::new(), Vec::new());
         for (id, open) in holds.into_iter().filter(|(_, open)| open.deadline <= time) {
             rows.push(hold_row(context, self.namespace, &id.id, &open).await?);

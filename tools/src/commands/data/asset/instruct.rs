@@ -1,23 +1,89 @@
 //! The `asset` subcommands that send one instruction.
 
-use clap::Args;
+use clap::{Args, Subcommand};
+use quipu_client::plan::text::{read_deadline, read_decimals, read_name};
+use quipu_client::plan::{
+    AssetContext, Deadline, Draft, DraftAction, DraftDefinition, DraftPayment, DraftRefund, HoldReference, Step,
+};
 use quipu_ledger::asset::{Decimals, FreezeScope};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Name;
 
-use super::context::AssetContext;
-use super::draft::{
-    Deadline, Draft, DraftAction, DraftDefinition, DraftPayment, HoldReference, read_deadline, read_decimals, read_name,
-};
 use super::expired::ExpiredHolds;
-use super::id_scope::IdScope;
-use super::plan::{Plan, Step};
-use super::refund::DraftRefund;
+use super::id_scope::IdScopeArg;
+use super::plan::{UserPlan, check_reason, context_for};
 use crate::args::GlobalArgs;
 use crate::commands::data::tx::send::SendArgs;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::read_namespace;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum InstructionCommand {
+    /// Define an asset, and open its issuer's account.
+    ///
+    /// The definition can never be changed. Repeating the same definition succeeds and changes nothing. Exits with code
+    /// 6 if the asset exists with another definition.
+    Define(Define),
+    /// Open an account, so that it can receive payments.
+    ///
+    /// Only its owner can open an account. Opening it again succeeds and changes nothing.
+    Open(Open),
+    /// Issue an amount: pay it from the issuer's account, the only one that may be negative.
+    ///
+    /// Exits with code 6 if the sender is not the issuer, or if the asset's cap would be exceeded.
+    Issue(Issue),
+    /// Pay an amount from one account to another.
+    ///
+    /// An id pays at most once, so with --id the command is safe to repeat. Exits with code 6 if the ledger refuses the
+    /// payment, and with code 5 on a timeout, after which it may still be made.
+    Transfer(Transfer),
+    /// Reserve an amount for a payee until a deadline.
+    ///
+    /// The payee then posts or voids the hold by its id. After the deadline it cannot be posted, and any writer of the
+    /// namespace can void it. The amount stays held until someone does.
+    Hold(Hold),
+    /// Pay out a hold, or a part of it, and release the rest.
+    ///
+    /// Only the payee can post a hold, and only before its deadline.
+    Post(Post),
+    /// Release a hold without paying.
+    ///
+    /// Before the deadline only the payee can void a hold, or the issuer if the payer is frozen. Afterwards any writer
+    /// of the namespace can.
+    Void(Void),
+    /// Pay back a transfer or a posted hold, or a part of it.
+    ///
+    /// Only its payee can, and the ledger keeps all refunds together from exceeding the payment. With --id the command
+    /// is safe to repeat. Needs protocol level 4.
+    Refund(Refund),
+    /// Stop payments from and to an account.
+    ///
+    /// Only the issuer can, in a namespace that allows controls; see `quipu namespace allow-controls`.
+    Freeze(Freeze),
+    /// Make a frozen account active again.
+    Unfreeze(Unfreeze),
+    /// Pay from a frozen account without its owner's consent, for example on a court order.
+    ///
+    /// Only the issuer can, and --memo must give the reason. Statements and receipts say "ordered by the issuer". To
+    /// reach amounts that are held, void the holds first.
+    ForceTransfer(ForceTransfer),
+    /// Close an empty account for ever.
+    ///
+    /// Only its owner can. Its statement stays readable. Closing it again succeeds and changes nothing. Needs protocol
+    /// level 4.
+    Close(Close),
+    /// Nominate the account that may take over as the issuer, or withdraw the nomination.
+    ///
+    /// Only the issuer can. Nothing else changes until the nominee runs `quipu asset accept-issuer`. Needs protocol
+    /// level 4.
+    SetIssuer(SetIssuer),
+    /// Become an asset's issuer, after being nominated.
+    ///
+    /// The nominated account is debited by the amount issued, and the old issuer's balance becomes zero. The old issuer
+    /// must have no open holds. Accepting again succeeds and changes nothing.
+    AcceptIssuer(AcceptIssuer),
+}
 
 /// Options of every instruction.
 #[derive(Args, Debug)]
@@ -126,7 +192,7 @@ pub(crate) struct Transfer {
     from: Option<String>,
     /// Within what --id is unique. A payment that was made with the other scope is recognised, except with --offline.
     #[arg(long, value_enum, value_name = "SCOPE", default_value_t)]
-    id_scope: IdScope,
+    id_scope: IdScopeArg,
     #[command(flatten)]
     payment: PaymentArgs,
     #[command(flatten)]
@@ -265,63 +331,90 @@ pub(crate) struct AcceptIssuer {
     instruction: InstructionArgs,
 }
 
-impl InstructionArgs {
-    fn run(
-        &self,
-        action: DraftAction,
-        asset: Option<&AssetArgs>,
-        global: &GlobalArgs,
-        output: Output,
-    ) -> Result<(), CliError> {
-        self.send(action, IdScope::Owner, asset.map(AssetArgs::parts), global, output)
+impl InstructionCommand {
+    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let (args, action) = match self {
+            Self::Define(it) => {
+                let definition = DraftDefinition::new(it.issuer.clone(), it.decimals, it.cap.clone());
+                (&it.instruction, DraftAction::Define(it.asset.clone(), definition))
+            }
+            Self::Open(it) => (&it.instruction, DraftAction::Open(it.asset.name(), it.account.clone())),
+            Self::Issue(it) => (&it.instruction, DraftAction::Issue(it.payment.draft(None))),
+            Self::Transfer(it) => (&it.instruction, DraftAction::Transfer(it.draft())),
+            Self::Hold(Hold { transfer, deadline }) => {
+                (&transfer.instruction, DraftAction::Hold(transfer.draft(), *deadline))
+            }
+            Self::Post(it) => (
+                &it.instruction,
+                DraftAction::Post(it.filter.reference(&it.hold), it.amount.clone()),
+            ),
+            Self::Void(it) => match &it.hold {
+                Some(hold) => (&it.instruction, DraftAction::Void(it.filter.reference(hold))),
+                None => return it.expired().void(&it.instruction.sending, global, output),
+            },
+            Self::Refund(it) => (&it.instruction, DraftAction::Refund(it.draft())),
+            Self::Freeze(it) if it.debits_only => it.target.freeze(Some(FreezeScope::Debits)),
+            Self::Freeze(it) => it.target.freeze(Some(FreezeScope::All)),
+            Self::Unfreeze(it) => it.freeze(None),
+            Self::ForceTransfer(it) => (&it.instruction, DraftAction::Order(it.payment.draft(Some(&it.from)))),
+            Self::Close(it) => (&it.instruction, DraftAction::Close(it.asset.name(), it.account.clone())),
+            Self::SetIssuer(it) => (
+                &it.instruction,
+                DraftAction::Nominate(it.asset.name(), it.account.clone()),
+            ),
+            Self::AcceptIssuer(it) => (
+                &it.instruction,
+                DraftAction::TakeOver(it.asset.clone(), it.account.clone()),
+            ),
+        };
+        let mut draft = Draft::new(args.namespace.clone(), args.id.clone(), action);
+        if let Self::Transfer(transfer) | Self::Hold(Hold { transfer, .. }) = self {
+            draft.id_scope = transfer.id_scope.into();
+        }
+        let (step, sending) = (Step::Instruction(draft), &args.sending);
+        check_reason(&step, sending)?;
+        let session = sending.open(global)?;
+        session.run(async {
+            let mut context = context_for(&session, sending).await?;
+            if let Some((asset, stated)) = self.stated_asset() {
+                stated.assume(&mut context, &args.namespace, asset)?;
+            }
+            let mut planned = UserPlan::new(context);
+            planned.add(&step, None).await?;
+            match sending.offline_file() {
+                Some(path) => sending.sign_offline(&session, output, &planned.plan.operations()?, path),
+                None => planned.send(&session, sending, None, global, output).await,
+            }
+        })
     }
 
-    fn send(
-        &self,
-        action: DraftAction,
-        id_scope: IdScope,
-        asset: Option<(&Name, &StatedAssetArgs)>,
-        global: &GlobalArgs,
-        output: Output,
-    ) -> Result<(), CliError> {
-        let (namespace, id) = (self.namespace.clone(), self.id.clone());
-        let step = Step::Instruction(Draft {
-            namespace,
-            id,
-            id_scope,
-            action,
-        });
-        step.check_reason(&self.sending)?;
-        let session = self.sending.open(global)?;
-        session.run(async {
-            let Some(path) = self.sending.offline_file() else {
-                let mut plan = Plan::new(AssetContext::online(&session, output).await?);
-                plan.add(&step, None).await?;
-                return plan.send(&self.sending, None, global, output).await;
-            };
-            let mut context = AssetContext::offline(&session, output);
-            if let Some((name, stated)) = asset {
-                stated.assume(&mut context, &self.namespace, name)?;
-            }
-            let mut plan = Plan::new(context);
-            plan.add(&step, None).await?;
-            self.sending.sign_offline(&session, output, &plan.operations()?, path)
-        })
+    /// The asset's name and its options for --offline, if the command has them.
+    fn stated_asset(&self) -> Option<(&Name, &StatedAssetArgs)> {
+        let args = match self {
+            Self::Open(Open { asset, .. })
+            | Self::Close(Close { asset, .. })
+            | Self::SetIssuer(SetIssuer { asset, .. }) => asset,
+            Self::Issue(Issue { payment, .. }) | Self::ForceTransfer(ForceTransfer { payment, .. }) => &payment.asset,
+            Self::Transfer(transfer) | Self::Hold(Hold { transfer, .. }) => &transfer.payment.asset,
+            Self::Unfreeze(target) | Self::Freeze(Freeze { target, .. }) => &target.asset,
+            Self::Refund(refund) => return Some((refund.asset.as_ref()?, &refund.stated)),
+            Self::Define(_) | Self::Post(_) | Self::Void(_) | Self::AcceptIssuer(_) => return None,
+        };
+        Some((&args.asset, &args.stated))
     }
 }
 
 impl AssetArgs {
-    const fn parts(&self) -> (&Name, &StatedAssetArgs) {
-        (&self.asset, &self.stated)
+    fn name(&self) -> Name {
+        self.asset.clone()
     }
 }
 
 impl StatedAssetArgs {
-    fn assume(&self, context: &mut AssetContext<'_>, namespace: &Namespace, asset: &Name) -> Result<(), CliError> {
+    fn assume(&self, context: &mut AssetContext, namespace: &Namespace, asset: &Name) -> Result<(), CliError> {
         let Some(decimals) = self.decimals else { return Ok(()) };
-        let (issuer, cap) = (self.issuer.clone(), self.cap.clone());
-        let definition = DraftDefinition { issuer, decimals, cap }.resolve(context, asset)?;
-        context.assume(namespace, asset, definition);
+        let definition = DraftDefinition::new(self.issuer.clone(), decimals, self.cap.clone());
+        context.assume(namespace, asset, definition.resolve(context, asset)?);
         if let Some(issuer) = &self.current_issuer {
             context.assume_issuer(namespace, asset, context.account(Some(issuer))?);
         }
@@ -331,157 +424,44 @@ impl StatedAssetArgs {
 
 impl PaymentArgs {
     fn draft(&self, from: Option<&String>) -> DraftPayment {
-        DraftPayment {
-            asset: self.asset.asset.clone(),
-            from: from.cloned(),
-            to: self.to.clone(),
-            amount: self.amount.clone(),
-        }
+        DraftPayment::new(self.asset.name(), from.cloned(), self.to.clone(), self.amount.clone())
     }
 }
 
 impl HoldArgs {
     fn reference(&self, hold: &Name) -> HoldReference {
-        HoldReference {
-            hold: hold.clone(),
-            asset: self.asset.clone(),
-            from: self.from.clone(),
-        }
-    }
-}
-
-impl Define {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let definition = DraftDefinition {
-            issuer: self.issuer.clone(),
-            decimals: self.decimals,
-            cap: self.cap.clone(),
-        };
-        let action = DraftAction::Define(self.asset.clone(), definition);
-        self.instruction.run(action, None, global, output)
-    }
-}
-
-impl Open {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::Open(self.asset.asset.clone(), self.account.clone());
-        self.instruction.run(action, Some(&self.asset), global, output)
-    }
-}
-
-impl Issue {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::Issue(self.payment.draft(None));
-        self.instruction.run(action, Some(&self.payment.asset), global, output)
+        HoldReference::new(hold.clone(), self.asset.clone(), self.from.clone())
     }
 }
 
 impl Transfer {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        self.send(
-            DraftAction::Transfer(self.payment.draft(self.from.as_ref())),
-            global,
-            output,
-        )
-    }
-
-    fn send(&self, action: DraftAction, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let asset = Some(self.payment.asset.parts());
-        self.instruction.send(action, self.id_scope, asset, global, output)
-    }
-}
-
-impl Hold {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let payment = self.transfer.payment.draft(self.transfer.from.as_ref());
-        self.transfer
-            .send(DraftAction::Hold(payment, self.deadline), global, output)
-    }
-}
-
-impl Post {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::Post(self.filter.reference(&self.hold), self.amount.clone());
-        self.instruction.run(action, None, global, output)
+    fn draft(&self) -> DraftPayment {
+        self.payment.draft(self.from.as_ref())
     }
 }
 
 impl Void {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        if let Some(hold) = &self.hold {
-            let action = DraftAction::Void(self.filter.reference(hold));
-            return self.instruction.run(action, None, global, output);
-        }
-        let expired = ExpiredHolds {
+    const fn expired(&self) -> ExpiredHolds<'_> {
+        ExpiredHolds {
             namespace: &self.instruction.namespace,
             asset: self.filter.asset.as_ref(),
             is_dry_run: self.dry_run,
-        };
-        expired.void(&self.instruction.sending, global, output)
+        }
     }
 }
 
 impl Refund {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::Refund(DraftRefund {
-            original: self.original.clone(),
-            owner: self.owner.clone(),
-            asset: self.asset.clone(),
-            from: self.from.clone(),
-            to: self.to.clone(),
-            amount: self.amount.clone(),
-        });
-        let asset = self.asset.as_ref().map(|asset| (asset, &self.stated));
-        self.instruction.send(action, IdScope::Owner, asset, global, output)
-    }
-}
-
-impl Freeze {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let scope = if self.debits_only {
-            FreezeScope::Debits
-        } else {
-            FreezeScope::All
-        };
-        self.target.set(Some(scope), global, output)
+    fn draft(&self) -> DraftRefund {
+        let mut refund = DraftRefund::of(self.original.clone());
+        (refund.owner, refund.asset) = (self.owner.clone(), self.asset.clone());
+        (refund.from, refund.to, refund.amount) = (self.from.clone(), self.to.clone(), self.amount.clone());
+        refund
     }
 }
 
 impl Unfreeze {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        self.set(None, global, output)
-    }
-
-    fn set(&self, scope: Option<FreezeScope>, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::Freeze(self.asset.asset.clone(), self.account.clone(), scope);
-        self.instruction.run(action, Some(&self.asset), global, output)
-    }
-}
-
-impl ForceTransfer {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::Order(self.payment.draft(Some(&self.from)));
-        self.instruction.run(action, Some(&self.payment.asset), global, output)
-    }
-}
-
-impl Close {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::Close(self.asset.asset.clone(), self.account.clone());
-        self.instruction.run(action, Some(&self.asset), global, output)
-    }
-}
-
-impl SetIssuer {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::Nominate(self.asset.asset.clone(), self.account.clone());
-        self.instruction.run(action, Some(&self.asset), global, output)
-    }
-}
-
-impl AcceptIssuer {
-    pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let action = DraftAction::TakeOver(self.asset.clone(), self.account.clone());
-        self.instruction.run(action, None, global, output)
+    fn freeze(&self, scope: Option<FreezeScope>) -> (&InstructionArgs, DraftAction) {
+        let action = DraftAction::Freeze(self.asset.name(), self.account.clone(), scope);
+        (&self.instruction, action)
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use quipu_client::ReadOptions;
+use quipu_client::plan::AssetContext;
+use quipu_client::plan::text::read_name;
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{Account, OpenHold};
 use quipu_ledger::display::escape_inline;
@@ -12,8 +14,6 @@ use quipu_ledger::policy::{Name, Owner};
 use quipu_node::api::http::view::AccountView;
 use serde_json::{Value, json};
 
-use super::context::AssetContext;
-use super::draft::read_name;
 use super::reader::AssetReadArgs;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
@@ -48,10 +48,10 @@ type Rows = (Vec<Value>, Height);
 impl List {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         self.reading
-            .run(global, output, async |context| self.show(context, output).await)
+            .run(global, async |_, context| self.show(context, output).await)
     }
 
-    async fn show(&self, context: &mut AssetContext<'_>, output: Output) -> Result<(), CliError> {
+    async fn show(&self, context: &mut AssetContext, output: Output) -> Result<(), CliError> {
         let namespace = &self.reading.namespace;
         if let Some(asset) = &self.asset {
             context.definition(namespace, asset).await?;
@@ -89,7 +89,7 @@ impl List {
             && owner.is_none_or(|owner| accounts.iter().any(|account| account.owner == *owner))
     }
 
-    async fn asset_rows(&self, context: &mut AssetContext<'_>, owner: Option<&Owner>) -> Result<Rows, CliError> {
+    async fn asset_rows(&self, context: &mut AssetContext, owner: Option<&Owner>) -> Result<Rows, CliError> {
         let assets = context.assets(&self.reading.namespace).await?;
         let (listing, mut rows) = (assets.definitions(&self.options()).await?, Vec::new());
         for (asset, definition) in &listing.items {
@@ -114,7 +114,7 @@ impl List {
         Ok((rows, listing.height))
     }
 
-    async fn account_rows(&self, context: &mut AssetContext<'_>, owner: Option<&Owner>) -> Result<Rows, CliError> {
+    async fn account_rows(&self, context: &mut AssetContext, owner: Option<&Owner>) -> Result<Rows, CliError> {
         let namespace = &self.reading.namespace;
         let assets = context.assets(namespace).await?;
         let (listing, mut rows) = (assets.accounts(&self.options()).await?, Vec::new());
@@ -137,7 +137,7 @@ impl List {
         Ok((rows, listing.height))
     }
 
-    async fn hold_rows(&self, context: &mut AssetContext<'_>, owner: Option<&Owner>) -> Result<Rows, CliError> {
+    async fn hold_rows(&self, context: &mut AssetContext, owner: Option<&Owner>) -> Result<Rows, CliError> {
         let assets = context.assets(&self.reading.namespace).await?;
         let (listing, mut rows) = (assets.holds(&self.options()).await?, Vec::new());
         for (id, hold) in &listing.items {
@@ -150,7 +150,7 @@ impl List {
 }
 
 pub(super) async fn hold_row(
-    context: &mut AssetContext<'_>,
+    context: &mut AssetContext,
     namespace: &Namespace,
     id: &Name,
     hold: &OpenHold,

@@ -1,16 +1,16 @@
 //! What `asset balance`, `statement` and `list` share: their options, and exit code 4 for what does not exist.
 
 use clap::Args;
+use quipu_client::plan::AssetContext;
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::Account;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Name};
 
-use super::context::AssetContext;
+use super::plan::online_context;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::data::get::future_height_error;
-use crate::error::{CliError, ExitKind};
-use crate::output::Output;
+use crate::error::CliError;
 use crate::output::format::read_namespace;
 use crate::session::Session;
 
@@ -31,25 +31,24 @@ impl AssetReadArgs {
     pub(super) fn run(
         &self,
         global: &GlobalArgs,
-        output: Output,
-        read: impl AsyncFnOnce(&mut AssetContext<'_>) -> Result<(), CliError>,
+        read: impl AsyncFnOnce(&Session, &mut AssetContext) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
-        let result = session.run(async { read(&mut AssetContext::online(&session, output).await?).await });
+        let result = session.run(async { read(&session, &mut online_context(&session).await?).await });
         result.map_err(|failure| match failure.code.as_ref() {
             "invalid" if self.at.is_some() => future_height_error(&failure),
             code if code == "wrong_policy" || failure.detail == Some(Detail::UnknownAsset) => {
-                CliError::new(ExitKind::NotFound, "not_found", failure.message).hint(failure.hint)
+                CliError::not_found(failure.message).hint(failure.hint)
             }
             _ => failure,
         })
     }
 
-    pub(super) fn no_account(&self, context: &AssetContext<'_>, asset: &Name, account: &Account) -> CliError {
+    pub(super) fn no_account(&self, context: &AssetContext, asset: &Name, account: &Account) -> CliError {
         let (text, hint) = context.no_account(&self.namespace, asset, account);
         match self.at {
-            Some(height) => CliError::new(ExitKind::NotFound, "not_found", format!("{text} at height {height}")),
-            None => CliError::new(ExitKind::NotFound, "not_found", text).hint(hint),
+            Some(height) => CliError::not_found(format!("{text} at height {height}")),
+            None => CliError::not_found(text).hint(hint),
         }
     }
 }

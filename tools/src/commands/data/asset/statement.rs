@@ -1,6 +1,8 @@
 //! `asset statement`: the postings of an account as text, JSON or CSV. Each page is printed before the next is read.
 
 use clap::Args;
+use quipu_client::plan::AssetContext;
+use quipu_client::plan::text::read_name;
 use quipu_client::{Assets, ClientError, Listing, ReadError, ReadOptions};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::asset::{Account, Decimals, PostingKind, StatementFilter, StatementLine};
@@ -11,8 +13,6 @@ use quipu_ledger::policy::Name;
 use quipu_node::api::http::view::PostingView;
 use serde_json::Value;
 
-use super::context::AssetContext;
-use super::draft::read_name;
 use super::reader::AssetReadArgs;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
@@ -80,10 +80,10 @@ impl Statement {
                 .hint("--until is exclusive, so for one day give the date of the next"));
         }
         self.reading
-            .run(global, output, async |context| self.show(context, output).await)
+            .run(global, async |_, context| self.show(context, output).await)
     }
 
-    async fn show(&self, context: &mut AssetContext<'_>, output: Output) -> Result<(), CliError> {
+    async fn show(&self, context: &mut AssetContext, output: Output) -> Result<(), CliError> {
         let (namespace, asset) = (&self.reading.namespace, &self.asset);
         let account = context.account(self.account.as_deref())?;
         let (assets, decimals) = (

@@ -18,8 +18,7 @@ use serde::Serialize;
 use super::file::RuleFile;
 use super::set::is_known;
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::commands::data::asset::context::AssetContext;
-use crate::commands::data::asset::plan::Plan;
+use crate::commands::data::asset::plan::{UserPlan, online_context};
 use crate::commands::data::tx::apply::read_steps;
 use crate::commands::data::tx::outcome_text;
 use crate::commands::data::tx::send::routing::shards_of;
@@ -99,13 +98,13 @@ impl Try {
             Session::open(global, &self.identity)?,
         );
         let runs = run_with_ledgers(&session, global, timeout, async |ledgers| {
-            let context = AssetContext::online(&session, output).await?;
-            let (membership, mut plan) = (context.membership.clone(), Plan::new(context));
+            let context = online_context(&session).await?;
+            let (membership, mut planned) = (context.membership.clone(), UserPlan::new(context));
             for (line, step) in &steps {
-                plan.add(step, Some(*line)).await?;
+                planned.add(step, Some(*line)).await?;
             }
             let claims = self.claims.online(&session, timeout);
-            let operations = claims.add(&plan.operations()?).await?.operations;
+            let operations = claims.add(&planned.plan.operations()?).await?.operations;
             if let Some(name) = operations
                 .iter()
                 .map(Operation::namespace)

@@ -1,19 +1,14 @@
 //! `tx apply`: one atomic transaction from a file of operations.
 
-pub(crate) mod file;
-mod instruction;
-#[cfg(test)]
-mod tests;
-
 use std::path::PathBuf;
 
 use clap::Args;
+use quipu_client::plan::{Step, parse_file};
 use quipu_ledger::operation::Namespace;
 
 use super::send::SendArgs;
 use crate::args::GlobalArgs;
-use crate::commands::data::asset::context::AssetContext;
-use crate::commands::data::asset::plan::{Plan, Step};
+use crate::commands::data::asset::plan::{UserPlan, check_reason, context_for};
 use crate::error::CliError;
 use crate::input;
 use crate::output::Output;
@@ -56,7 +51,7 @@ pub(crate) fn read_steps(path: &std::path::Path, namespace: &Namespace) -> Resul
         ))
         .hint("split it into several transactions, or use `quipu tx import`")
     })?;
-    file::parse(&bytes, namespace).map_err(|problem| {
+    parse_file(&bytes, namespace).map_err(|problem| {
         CliError::usage(format!("{name}: {problem}")).hint(format!("nothing was sent; a valid file is {EXAMPLE}"))
     })
 }
@@ -65,40 +60,34 @@ pub(crate) fn read_steps(path: &std::path::Path, namespace: &Namespace) -> Resul
 /// could not be read a second time.
 pub(crate) fn namespaces_in(path: &std::path::Path, default: &Namespace) -> Option<Vec<Namespace>> {
     let steps = path.is_file().then(|| read_steps(path, default))?.ok()?;
-    let namespace = |(_, step)| match step {
-        Step::Operation(operation) => Some(operation.namespace().clone()),
-        _ => None,
-    };
-    steps.into_iter().map(namespace).collect()
+    steps
+        .iter()
+        .map(|(_, step)| Some(step.operation()?.namespace().clone()))
+        .collect()
 }
 
 impl Apply {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let steps = read_steps(&self.file, &self.namespace)?;
-        let operations = steps.iter().map(|(_, step)| match step {
-            Step::Operation(operation) => Some(operation.clone()),
-            _ => None,
-        });
+        let operations = steps.iter().map(|(_, step)| step.operation().cloned());
         if let Some(operations) = operations.collect::<Option<Vec<_>>>() {
             return (self.sending).run_with_claims(global, output, &operations, &self.claims, &self.namespace);
         }
-        let (session, offline_file) = (self.sending.open(global)?, self.sending.offline_file());
+        let (session, sending) = (self.sending.open(global)?, &self.sending);
         session.run(async {
-            let mut plan = Plan::new(match offline_file {
-                Some(_) => AssetContext::offline(&session, output),
-                None => AssetContext::online(&session, output).await?,
-            });
+            let mut planned = UserPlan::new(context_for(&session, sending).await?);
             for (line, step) in &steps {
-                step.check_reason(&self.sending)?;
-                plan.add(step, Some(*line)).await?;
+                check_reason(step, sending)?;
+                planned.add(step, Some(*line)).await?;
             }
-            let Some(path) = offline_file else {
-                return plan.send(&self.sending, Some(&self.claims), global, output).await;
+            let Some(path) = sending.offline_file() else {
+                return planned
+                    .send(&session, sending, Some(&self.claims), global, output)
+                    .await;
             };
-            let claimed = self
-                .claims
-                .add_claims_offline(&session, &self.namespace, &plan.operations()?)?;
-            self.sending.sign_offline(&session, output, &claimed.operations, path)
+            let operations = planned.plan.operations()?;
+            let claimed = self.claims.add_claims_offline(&session, &self.namespace, &operations)?;
+            sending.sign_offline(&session, output, &claimed.operations, path)
         })
     }
 }

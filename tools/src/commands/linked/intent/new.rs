@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::linked::{Ledger, Ledgers};
+use quipu_client::plan::{AssetContext, Step};
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::random;
 use quipu_ledger::asset::{AssetAction, instructions_in};
@@ -18,8 +19,7 @@ use quipu_ledger::shard::stored_key;
 
 use super::{file, show};
 use crate::args::GlobalArgs;
-use crate::commands::data::asset::context::AssetContext;
-use crate::commands::data::asset::plan::{Plan, Step};
+use crate::commands::data::asset::plan::{UserPlan, online_context};
 use crate::commands::data::tx::apply::read_steps;
 use crate::error::{CliError, ExitKind};
 use crate::output::format::{read_duration, read_namespace};
@@ -88,7 +88,7 @@ impl New {
         for (ledger, member, file) in given.filter_map(|words| Some((words.first()?, words.get(1)?, words.get(2)))) {
             let ledger = resolve(ledgers, global, ledger).await?;
             let session = Session::of_ledger(&ledger, global);
-            let mut context = AssetContext::online(&session, output).await?;
+            let mut context = online_context(&session).await?;
             let (signer, membership) = (
                 member_key(&ledger, &context.membership, member)?,
                 context.membership.clone(),
@@ -144,10 +144,10 @@ impl New {
     async fn operations(
         &self,
         ledger: &Ledger,
-        context: AssetContext<'_>,
+        context: AssetContext,
         file: &Path,
     ) -> Result<Vec<Operation>, CliError> {
-        let mut plan = Plan::new(context);
+        let mut planned = UserPlan::new(context);
         for (line, step) in read_steps(file, &self.namespace)? {
             if matches!(&step, Step::Instruction(draft) if draft.action.needs_level_4()) {
                 let text = format!(
@@ -157,12 +157,10 @@ impl New {
                 );
                 return Err(CliError::usage(text).hint("send that instruction with `quipu tx apply` or `quipu asset`"));
             }
-            plan.add(&step, Some(line)).await.map_err(|error| CliError {
-                message: format!("{}: {}", file.display(), error.message),
-                ..error
-            })?;
+            let added = planned.add(&step, Some(line)).await;
+            added.map_err(|error| error.context(file.display()))?;
         }
-        let mut operations = plan.leg_operations()?;
+        let mut operations = planned.plan.leg_operations()?;
         for operation in &mut operations {
             if ledger.ring(operation.namespace()).await?.is_some() {
                 let (Operation::Put { key, .. } | Operation::Delete { key, .. } | Operation::Require { key, .. }) =

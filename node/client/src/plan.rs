@@ -1,0 +1,350 @@
+//! Turns steps as users write them into the operations of one transaction. This is the planner of `quipu tx apply`,
+//! `quipu asset` and the gateway.
+//!
+//! A [`Step`] names accounts, amounts and holds in text. Build one from a [`Draft`], or parse the JSON of `tx apply`
+//! with [`parse_file`] or [`parse_operation`]. A [`Plan`] looks up what the steps leave out, and appends each guard once.
+//! A *guard* is a condition that fails the transaction if an asset is not as the plan assumed. The plan sends nothing,
+//! and checks neither ownership nor funds: the ledger refuses, and a [`Refusal`] explains why.
+//!
+//! ```no_run
+//! use crate::ledger::operation::Namespace;
+//! use crate::linked::Ledger;
+//! use crate::plan::{AssetContext, Plan, parse_file};
+//!
+//! async fn pay(ledger: &Ledger) -> Result<(), Box<dyn std::error::Error>> {
+//!     let json = br#"[{"op": "transfer", "asset": "EUR", "to": "bob", "amount": "12.50", "id": "invoice-7"}]"#;
+//!     let context = AssetContext::online(&ledger.client, ledger.signer().public(), ledger.timeout).await?;
+//!     let mut plan = Plan::new(context);
+//!     for (_line, step) in parse_file(json, &Namespace::new("cash")?)? {
+//!         plan.add(&step).await?;
+//!     }
+//!     ledger.writer().apply(&plan.operations()?).await?;
+//!     Ok(())
+//! }
+//! ```
+
+mod context;
+mod draft;
+mod error;
+mod explain;
+mod file;
+mod id_scope;
+mod owners;
+mod prepared;
+mod refund;
+mod repeat;
+pub mod text;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quipu_ledger::asset::{Account, AssetAction};
+use quipu_ledger::limits::MAX_OPERATIONS;
+use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::policy::{Detail, Name, Policy};
+
+pub use self::context::{AssetContext, shell_word};
+pub use self::draft::{Deadline, Draft, DraftAction, DraftDefinition, DraftPayment, HoldReference};
+pub use self::error::PlanError;
+pub use self::explain::Refusal;
+pub use self::file::{ParseError, parse_field, parse_file, parse_operation};
+pub use self::id_scope::{IdScope, adopt_used_form, payer};
+pub use self::owners::{Kinds, namesakes};
+pub use self::prepared::Prepared;
+pub use self::refund::DraftRefund;
+pub use self::repeat::Record;
+use self::text::read_owner;
+use crate::client::claims::owners_of;
+
+/// How often a take-over is sent again because payments have changed the amount issued.
+const MAX_TAKE_OVER_RETRIES: usize = 10;
+
+/// One thing that the user asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Step {
+    /// A put, a delete or a require, which needs no planning.
+    Operation(Operation),
+    /// An instruction on an asset.
+    Instruction(Draft),
+    /// Gives an owned key to another owner.
+    HandOver {
+        /// A namespace with the policy `owned`.
+        namespace: Namespace,
+        /// The key.
+        key: Vec<u8>,
+        /// The new owner.
+        to: String,
+    },
+}
+
+impl Step {
+    /// The namespace that the step names.
+    #[must_use]
+    pub fn namespace(&self) -> &Namespace {
+        match self {
+            Self::Operation(operation) => operation.namespace(),
+            Self::Instruction(Draft { namespace, .. }) | Self::HandOver { namespace, .. } => namespace,
+        }
+    }
+
+    /// The operation, if the step needs no planning.
+    #[must_use]
+    pub const fn operation(&self) -> Option<&Operation> {
+        match self {
+            Self::Operation(operation) => Some(operation),
+            _ => None,
+        }
+    }
+
+    /// Whether this is a forced transfer, whose transaction must give the reason in its memo.
+    #[must_use]
+    pub const fn needs_memo(&self) -> bool {
+        matches!(self, Self::Instruction(draft) if matches!(draft.action, DraftAction::Order(_)))
+    }
+}
+
+#[derive(Debug)]
+struct PlannedStep {
+    operations: Vec<Operation>,
+    instruction: Option<Prepared>,
+}
+
+/// The steps of one transaction. Puts of new keys into an owned namespace also need [claims](crate::Client::claims).
+#[derive(Debug)]
+pub struct Plan {
+    context: AssetContext,
+    steps: Vec<PlannedStep>,
+}
+
+impl Plan {
+    /// A plan without steps.
+    #[must_use]
+    pub const fn new(context: AssetContext) -> Self {
+        let steps = Vec::new();
+        Self { context, steps }
+    }
+
+    /// What the plan knows about the network.
+    #[must_use]
+    pub const fn context(&self) -> &AssetContext {
+        &self.context
+    }
+
+    /// For each step, its instruction if it is one.
+    pub fn instructions(&self) -> impl Iterator<Item = Option<&Prepared>> {
+        self.steps.iter().map(|step| step.instruction.as_ref())
+    }
+
+    /// Appends a step.
+    pub async fn add(&mut self, step: &Step) -> Result<(), PlanError> {
+        let (operations, instruction) = self.translate(step).await?;
+        self.steps.push(PlannedStep {
+            operations,
+            instruction,
+        });
+        Ok(())
+    }
+
+    async fn translate(&mut self, step: &Step) -> Result<(Vec<Operation>, Option<Prepared>), PlanError> {
+        let context = &mut self.context;
+        Ok(match step {
+            Step::Operation(operation) => (vec![operation.clone()], None),
+            Step::Instruction(draft) => {
+                if draft.action.needs_level_4() {
+                    context.require_level_4().await?;
+                }
+                let mut prepared = draft.prepare(context, &instructions_of(&self.steps)).await?;
+                if let Some(id) = draft.id.as_ref().filter(|_| !context.is_offline()) {
+                    let assets = context.assets(&draft.namespace).await?;
+                    adopt_used_form(&assets, &mut prepared, id, &BTreeMap::new()).await?;
+                }
+                context.check_namesake(draft, &prepared).await?;
+                (vec![prepared.to_put()], Some(prepared))
+            }
+            Step::HandOver { namespace, key, to } => {
+                if let Some(client) = &context.client
+                    && client.policy(namespace, context.timeout).await? != Some(Policy::Owned)
+                {
+                    let text = format!("namespace '{namespace}' does not have the policy `owned`");
+                    return Err(PlanError::invalid(text, "`quipu namespace list` shows the policies"));
+                }
+                let owner = read_owner("`to`", to, &context.membership)?;
+                let owners = owners_of(namespace).map_err(|error| PlanError::invalid(error, ""))?;
+                (owner.hand_over(&owners, key).into(), None)
+            }
+        })
+    }
+
+    /// Makes the last step the same instruction each time that it is planned. If it has no id, it gets `default_id`. If
+    /// it depends on the clock or on a balance and has been made before, it takes the stored form.
+    pub async fn make_repeatable(&mut self, default_id: Option<&Name>) -> Result<(), PlanError> {
+        let Some(PlannedStep {
+            operations,
+            instruction: Some(prepared),
+            ..
+        }) = self.steps.last_mut()
+        else {
+            return Ok(());
+        };
+        if let Some(id) = default_id.filter(|_| prepared.has_random_id) {
+            (prepared.id.id, prepared.has_random_id) = (id.clone(), false);
+        }
+        let is_take_over = matches!(prepared.instruction.action, AssetAction::TakeOver { .. });
+        if !prepared.has_random_id && (prepared.has_relative_deadline || is_take_over) {
+            let assets = self.context.assets(&prepared.namespace).await?;
+            if let Some(stored) = assets.instruction(&prepared.id).await?
+                && prepared.is_repeat_of(&stored.value)
+            {
+                prepared.instruction = stored.value;
+            }
+        }
+        *operations = vec![prepared.to_put()];
+        Ok(())
+    }
+
+    /// For each of [`Self::operations`] before the guards, the index of its step.
+    pub fn step_numbers(&self) -> impl Iterator<Item = usize> {
+        let steps = self.steps.iter().enumerate();
+        steps.flat_map(|(number, step)| std::iter::repeat_n(number, step.operations.len()))
+    }
+
+    /// Whether the membership lists the owners of all payers and payees.
+    pub fn knows_all_parties(&self) -> bool {
+        let mut payments = instructions_of(&self.steps).into_iter().filter_map(Prepared::payment);
+        let is_listed = |account: &Account| account.owner.is_listed_in(&self.context.membership);
+        payments.all(|payment| is_listed(&payment.from) && is_listed(&payment.to))
+    }
+
+    /// Returns what the plan has read, for transfers that follow soon after. The membership in it grows stale.
+    #[must_use]
+    pub fn into_context(mut self) -> AssetContext {
+        self.context.forget_later_issuers();
+        self.context
+    }
+
+    /// The operations of the steps, and the guards.
+    pub fn operations(&self) -> Result<Vec<Operation>, PlanError> {
+        let all = instructions_of(&self.steps);
+        self.guarded_operations(&|prepared| prepared.issuer_guard(&all))
+    }
+
+    /// The same for a leg of an intent, where the issuer's guard would lock a record that all payments read.
+    pub fn leg_operations(&self) -> Result<Vec<Operation>, PlanError> {
+        self.guarded_operations(&|_| None)
+    }
+
+    fn guarded_operations(
+        &self,
+        issuer_guard: &dyn Fn(&Prepared) -> Option<Operation>,
+    ) -> Result<Vec<Operation>, PlanError> {
+        let mut operations = Vec::from_iter(self.steps.iter().flat_map(|step| step.operations.clone()));
+        let mut guards = Vec::new();
+        for prepared in instructions_of(&self.steps) {
+            for guard in prepared.guards()?.into_iter().chain(issuer_guard(prepared)) {
+                if !guards.contains(&guard) {
+                    guards.push(guard);
+                }
+            }
+        }
+        operations.append(&mut guards);
+        if operations.len() > MAX_OPERATIONS {
+            let text = format!(
+                "with the conditions that instructions and hand-overs need, there are {} operations, but a \
+                 transaction has at most {MAX_OPERATIONS}",
+                operations.len()
+            );
+            return Err(PlanError::invalid(text, "split the file, or use `quipu asset import`"));
+        }
+        Ok(operations)
+    }
+
+    /// The puts and deletes that are not instructions.
+    #[must_use]
+    pub fn other_writes(&self) -> Vec<&Operation> {
+        let others = self.steps.iter().filter(|step| step.instruction.is_none());
+        others
+            .flat_map(|step| &step.operations)
+            .filter(|it| it.writes())
+            .collect()
+    }
+
+    /// If every instruction is already in effect, returns the records that show it. A refused transaction has then only
+    /// repeated them.
+    pub async fn records_in_effect(&mut self) -> Result<Option<Vec<Record>>, PlanError> {
+        let mut records = Vec::new();
+        for prepared in instructions_of(&self.steps) {
+            let Some(record) = repeat::record_of(&mut self.context, prepared).await? else {
+                return Ok(None);
+            };
+            records.push(record);
+        }
+        Ok(Some(records))
+    }
+
+    /// Has `send` execute the operations, and returns its result. A take-over states the amount issued, so any payment
+    /// by the issuer outdates it. `send` therefore also returns the detail of a refusal, and is then called again with
+    /// the current amounts, and with `true` as its second argument.
+    pub async fn execute<T, E: From<PlanError>>(
+        &mut self,
+        mut send: impl AsyncFnMut(&[Operation], bool) -> Result<(T, Option<Detail>), E>,
+    ) -> Result<T, E> {
+        let mut retries = 0_usize;
+        loop {
+            let (sent, detail) = send(&self.operations()?, retries > 0).await?;
+            let may_retry = detail == Some(Detail::IssuerMismatch) && retries < MAX_TAKE_OVER_RETRIES;
+            if !may_retry || !self.refresh_take_overs().await? {
+                return Ok(sent);
+            }
+            retries = retries.saturating_add(1);
+        }
+    }
+
+    /// Reads the amounts of the take-overs again, and returns whether any has changed. They keep their ids.
+    async fn refresh_take_overs(&mut self) -> Result<bool, PlanError> {
+        let mut has_changed = false;
+        for step in &mut self.steps {
+            let Some(prepared) = &mut step.instruction else {
+                continue;
+            };
+            let (assets, stated) = (self.context.assets(&prepared.namespace).await?, &prepared.instruction);
+            if let AssetAction::TakeOver { to, .. } = &stated.action
+                && let Some(current) = assets.take_over(&stated.asset, to.clone()).await?
+                && current != stated.action
+            {
+                prepared.instruction.action = current;
+                (step.operations, has_changed) = (vec![prepared.to_put()], true);
+            }
+        }
+        Ok(has_changed)
+    }
+
+    /// What the user should know once the transaction has been applied.
+    #[must_use]
+    pub fn warnings(&self) -> BTreeSet<String> {
+        let (mut warnings, all) = (self.departed_payees(), instructions_of(&self.steps));
+        if all
+            .iter()
+            .any(|it| matches!(it.instruction.action, AssetAction::TakeOver { .. }))
+        {
+            warnings.insert("programs of earlier releases still name the first issuer, and issue from it".to_owned());
+            let ids = "each owner has its own ids, so repeating another owner's issue or forced transfer pays again";
+            warnings.insert(ids.to_owned());
+        }
+        warnings
+    }
+
+    /// A warning for each payee whose owner has left the network. The ledger still credits its account.
+    fn departed_payees(&self) -> BTreeSet<String> {
+        let payments = instructions_of(&self.steps).into_iter().filter_map(Prepared::payment);
+        let departed = payments.filter(|payment| !payment.to.owner.is_listed_in(&self.context.membership));
+        let warning = |payee: &Account| {
+            let (cause, payee) = (self.context.departure(&payee.owner), self.context.show(payee));
+            format!("the owner of {payee} is no longer in the network, so nobody can spend from it: {cause}")
+        };
+        departed.map(|payment| warning(&payment.to)).collect()
+    }
+}
+
+fn instructions_of(steps: &[PlannedStep]) -> Vec<&Prepared> {
+    steps.iter().filter_map(|step| step.instruction.as_ref()).collect()
+}
