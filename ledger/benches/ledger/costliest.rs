@@ -4,9 +4,8 @@
 //! as the hostile one has operations. The result is the median ratio of their CPU times. A block whose transactions
 //! exhaust their budget writes nothing; one that stopped just short of that would cost at most one plain block more.
 
-use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Incarnation, Term, TimeMs};
-use quipu_crypto::signature::Signature;
+use quipu_fixtures::generated::names::approvals;
 use quipu_ledger::codec;
 use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, Upgrade};
 use quipu_ledger::intent::{Intent, Leg, SignedIntent};
@@ -39,11 +38,6 @@ struct Ledger {
     requests: u64,
     transactions: u128,
     plain_keys: usize,
-}
-
-fn approvals(hash: &Hash) -> Vec<(String, Signature)> {
-    let approve = |number| (format!("org-{number}"), fixture::administrator_key(number).sign(hash));
-    (0..2).map(approve).collect()
 }
 
 fn key(number: usize) -> String {
@@ -105,7 +99,7 @@ impl Ledger {
             level: Level::RULES,
             expires_at: TimeMs(u64::MAX),
         };
-        let approvals = approvals(&request.hash());
+        let approvals = approvals(&request.hash(), 2);
         ledger.apply(vec![Approved { request, approvals }.to_put()]);
         ledger
     }
@@ -172,7 +166,7 @@ impl Ledger {
             action: GovernanceAction::SetRules(Namespace::new(namespace).unwrap(), RuleList(rules.collect())),
         };
         self.requests += 1;
-        let approvals = approvals(&request.hash());
+        let approvals = approvals(&request.hash(), 2);
         Approved { request, approvals }.operations()
     }
 

@@ -1,21 +1,20 @@
 //! Fixture: a stored chain that three founding nodes write, execute and certify, with membership changes.
 
-#![allow(dead_code, missing_docs, unreachable_pub)] // the vectors and a measurement use a part of it
-
-use quipu_crypto::id::{Height, Incarnation, Slot, Term, TransactionId};
+use quipu_crypto::id::{Incarnation, Slot, Term, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
+use quipu_ledger::membership::{Membership, SignedRequest};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::prover::{AssembledReceipt, ReceiptOptions};
 use quipu_ledger::receipt::Receipt;
-use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, SignedRecovery};
+use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
 
 use super::fixture::*;
+use crate::generated::names::approvals;
 
 /// The signers of a certificate: slot, whether it signs as an outgoing voter, and key.
 pub type Signers = Vec<(u32, bool, SecretKey)>;
@@ -101,17 +100,8 @@ impl Chain {
 
     /// Returns a request for `membership`, signed by two administrators.
     pub fn request(&self, membership: Membership) -> SignedRequest {
-        let request = ChangeRequest {
-            network: self.tip.network(),
-            nonce: [5; 16],
-            expires_at: self.tip.header().time.plus(60_000),
-            expected_height: self.tip.membership_height(),
-            expected_hash: self.tip.membership_hash(),
-            membership,
-        };
-        let hash = request.hash();
-        let approvals = [0, 1].map(|number| (format!("org-{number}"), administrator_key(number).sign(&hash)));
-        let approvals = approvals.to_vec();
+        let request = change_request(&self.tip, self.tip.header().time.plus(60_000), membership);
+        let approvals = approvals(&request.hash(), 2);
         SignedRequest { request, approvals }
     }
 
@@ -155,19 +145,8 @@ impl Chain {
     }
 
     fn recover_until(&mut self, slot: u32, expires_in: u64) {
-        let request = RecoveryRequest {
-            network: self.tip.network(),
-            expires_at: self.tip.header().time.plus(expires_in),
-            tip: self.tip.id(),
-            certified: Height::ZERO,
-            expected_height: self.tip.membership_height(),
-            expected_hash: self.tip.membership_hash(),
-            survivor: Slot(slot),
-            learners: Vec::new(),
-        };
-        let hash = request.hash();
-        let approvals = [0, 1].map(|number| (format!("org-{number}"), administrator_key(number).sign(&hash)));
-        let approvals = approvals.to_vec();
+        let request = recovery_request(&self.tip, self.tip.header().time.plus(expires_in), Slot(slot));
+        let approvals = approvals(&request.hash(), 2);
         let body = membership_of(self.tip.recover(SignedRecovery { request, approvals }).unwrap());
         let parent = self.tip.header();
         let (term, time) = (parent.term.plus(RECOVERY_TERM_JUMP), parent.time.plus(1000));

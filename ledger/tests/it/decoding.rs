@@ -34,6 +34,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::fixture::*;
+use crate::generated::names::version_at;
 
 const CAP: usize = 1024 * 1024;
 
@@ -256,10 +257,7 @@ fn blocks() -> &'static [Block] {
         let tip = ChainTip::genesis(&block_0).unwrap();
         let first = opening(&tip, Term(1), 0, &[0, 1, 2]);
         let tip = tip.check(&first).unwrap();
-        let version = Version {
-            height: Height(300),
-            position: 70_000,
-        };
+        let version = version_at(300, 70_000);
         let operations = vec![
             put("default", "key", "value"),
             delete("default", "key"),

@@ -3,16 +3,17 @@
 use fixture::{delete, put, require};
 use model::Model;
 use proptest::prelude::*;
-use quipu_crypto::id::{Height, TimeMs};
+use quipu_crypto::id::TimeMs;
 use quipu_ledger::block::Block;
 use quipu_ledger::execute::{ExecutionProgress, execute, execute_with, replay_boundary};
 use quipu_ledger::limits::REPLAY_PURGE_STEP_MS;
-use quipu_ledger::operation::{Condition, Operation, Version};
+use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::SignedTransaction;
 
 use crate::generated::maps::Maps;
+use crate::generated::names::version_at;
 use crate::generated::threads::Threads;
 use crate::{fixture, model};
 
@@ -153,10 +154,7 @@ fn rights_come_before_requirements_and_reading_needs_a_namespace() {
 
 #[test]
 fn a_transaction_sees_its_own_writes_and_those_before_it() {
-    let first = Version {
-        height: Height(2),
-        position: 0,
-    };
+    let first = version_at(2, 0);
     let found = outcomes(|tip| {
         let own = vec![
             require("default", "a", Condition::Absent),

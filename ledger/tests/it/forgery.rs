@@ -8,8 +8,7 @@ use quipu_crypto::id::{Height, Incarnation, NetworkId, Slot, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, BlockKind, Body, Header, Items};
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::export::ExportWriter;
-use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, SignedRequest};
+use quipu_ledger::membership::{Membership, MembershipRecord, SignedRequest};
 use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, RecoverySummary, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::schema::{Family, height_key, meta};
@@ -17,6 +16,7 @@ use quipu_ledger::store::{LogChange, Store};
 use quipu_ledger::verify::{self, FindingLocation, VerifyOptions, VerifyReport};
 use tempfile::TempDir;
 
+use crate::chain::with_newcomer;
 use crate::fixture::*;
 use crate::python;
 
@@ -64,15 +64,7 @@ impl Chain {
 
     /// Asks for another membership; `administrators` approve, each for an organisation.
     fn request(&self, membership: Membership, administrators: &[SecretKey]) -> SignedRequest {
-        let in_force = &self.blocks[usize::try_from(self.tip.membership_height().get()).unwrap()];
-        let request = ChangeRequest {
-            network: self.tip.network(),
-            nonce: [5; 16],
-            expires_at: self.tip.header().time.plus(60_000),
-            expected_height: in_force.header().height,
-            expected_hash: in_force.hash(),
-            membership,
-        };
+        let request = change_request(&self.tip, self.tip.header().time.plus(60_000), membership);
         let hash = request.hash();
         let approve = |(number, key): (usize, &SecretKey)| (format!("org-{number}"), key.sign(&hash));
         let approvals = administrators.iter().enumerate().map(approve).collect();
@@ -102,18 +94,8 @@ impl Chain {
 
     /// Asks to go on from here with this survivor alone; `administrators` approve, each for an organisation.
     fn lost(&self, survivor: u32, administrators: &[SecretKey]) -> SignedRecovery {
-        let in_force = &self.blocks[usize::try_from(self.tip.membership_height().get()).unwrap()];
         approved(
-            RecoveryRequest {
-                network: self.tip.network(),
-                expires_at: self.tip.header().time.plus(60_000),
-                tip: self.tip.id(),
-                certified: Height::ZERO,
-                expected_height: in_force.header().height,
-                expected_hash: in_force.hash(),
-                survivor: Slot(survivor),
-                learners: Vec::new(),
-            },
+            recovery_request(&self.tip, self.tip.header().time.plus(60_000), Slot(survivor)),
             administrators,
         )
     }
@@ -159,11 +141,7 @@ impl Chain {
 
     /// The same, without a store: none takes a block that does not name the last one.
     fn verified_as_export(&self) -> VerifyReport {
-        let mut writer = ExportWriter::begin(Vec::new()).unwrap();
-        for block in &self.blocks {
-            writer.put(block, None).unwrap();
-        }
-        let bytes = writer.end().unwrap();
+        let bytes = export(&self.blocks);
         quipu_ledger::transfer::verify((&bytes[..], 0), &self.blocks[0], VerifyOptions::default(), &mut |_| {}).unwrap()
     }
 
@@ -216,14 +194,6 @@ fn taken_over() -> Membership {
     membership
 }
 
-/// One founder leaves and another node comes, as the administrators agree.
-fn agreed() -> Membership {
-    let mut membership = membership(3);
-    membership.nodes[2] = node(3, &node_key(3));
-    membership.next_slot = Slot(4);
-    membership
-}
-
 /// All three leave, and three others come.
 fn replaced() -> Membership {
     let mut membership = membership(3);
@@ -246,7 +216,7 @@ fn changing(asked: Membership) -> Chain {
 
 #[test]
 fn an_honest_change_is_sound() {
-    let mut chain = changing(agreed());
+    let mut chain = changing(with_newcomer(3));
     assert_eq!(chain.found(), None);
     let header: Header = chain.tip.header().clone();
     let signers = [(0, false, node_key(0)), (2, true, node_key(2)), (3, false, node_key(3))];
@@ -294,7 +264,7 @@ fn an_outsider_with_keys_of_his_own_elects_seals_and_approves_in_vain() {
 
     // A request that the administrators did sign he cannot carry out.
     let mut chain = Chain::honest();
-    let joint = chain.joint(chain.request(agreed(), &administrators()));
+    let joint = chain.joint(chain.request(with_newcomer(3), &administrators()));
     let block = chain.sealed_by(&stolen(0), joint);
     chain.write(block);
     assert_eq!(chain.found(), Some((Height(2), "wrong_signature")));
@@ -310,17 +280,20 @@ fn a_leader_changes_nothing_without_a_request_of_the_present() {
         chain.found()
     };
     let honest = Chain::honest();
-    assert_eq!(begin(honest.request(agreed(), &administrators()), &honest), None);
+    assert_eq!(
+        begin(honest.request(with_newcomer(3), &administrators()), &honest),
+        None
+    );
     let refused = Some((Height(2), "wrong_change"));
     // No approvals, or too few.
-    assert_eq!(begin(honest.request(agreed(), &[]), &honest), refused);
+    assert_eq!(begin(honest.request(with_newcomer(3), &[]), &honest), refused);
     assert_eq!(
-        begin(honest.request(agreed(), &administrators()[..1]), &honest),
+        begin(honest.request(with_newcomer(3), &administrators()[..1]), &honest),
         refused
     );
 
     // Its time is over.
-    let request = honest.request(agreed(), &administrators());
+    let request = honest.request(with_newcomer(3), &administrators());
     let mut late = honest.clone();
     for _ in 0..61 {
         let block = late.sealed_by(&node_key(0), transactions_of(Vec::new()));
@@ -329,12 +302,12 @@ fn a_leader_changes_nothing_without_a_request_of_the_present() {
     assert_eq!(begin(request.clone(), &late), Some((Height(63), "wrong_change")));
 
     // It was carried out once, and another one since.
-    let mut done = changing(agreed());
+    let mut done = changing(with_newcomer(3));
     let header = done.tip.header().clone();
     let signers = [(0, false, node_key(0)), (2, true, node_key(2)), (3, false, node_key(3))];
     let end = done.end(certificate(&header, Term(1), &signers));
     done.write(done.sealed_by(&node_key(0), end));
-    let mut two = agreed();
+    let mut two = with_newcomer(3);
     two.nodes.pop();
     let joint = done.joint(done.request(two, &administrators()));
     done.write(done.sealed_by(&node_key(0), joint));
@@ -348,7 +321,7 @@ fn a_leader_changes_nothing_without_a_request_of_the_present() {
 
 #[test]
 fn a_change_ends_under_no_certificate_but_one_of_both_majorities_in_one_view() {
-    let chain = changing(agreed());
+    let chain = changing(with_newcomer(3));
     let header: Header = chain.tip.header().clone();
     let end = |certificate: Certificate| {
         let mut chain = chain.clone();
@@ -492,7 +465,7 @@ fn a_recovery_needs_the_organisations_approval_and_must_match_it() {
 fn a_request_for_a_change_recovers_nothing_and_one_for_a_recovery_changes_nothing() {
     let chain = Chain::honest();
     let (change, lost) = (
-        chain.request(agreed(), &administrators()),
+        chain.request(with_newcomer(3), &administrators()),
         chain.lost(2, &administrators()),
     );
     let recovery = SignedRecovery {
@@ -546,7 +519,7 @@ fn a_recovery_elects_no_leader_takes_no_vote_from_others_and_its_term_is_out_of_
 /// While a change is under way, the quorum is lost: one who was to leave goes on, and the change is dropped.
 #[test]
 fn a_change_under_way_ends_with_the_quorum() {
-    let mut chain = changing(agreed());
+    let mut chain = changing(with_newcomer(3));
     let leaving = chain.lost(2, &administrators());
     chain.write(chain.recovery(leaving, 2, &node_key(2)));
     let term = chain.tip.header().term.next();

@@ -1,11 +1,5 @@
 //! Runner for the independent verifier, `tools/verifiers/verify.py`, if a suitable Python is installed.
 #![allow(clippy::print_stdout, reason = "tests say what they leave out")]
-#![allow(
-    dead_code,
-    missing_docs,
-    unreachable_pub,
-    reason = "each test target uses its own part"
-)]
 
 use std::fmt::Write as _;
 use std::io::Write as _;

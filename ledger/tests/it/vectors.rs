@@ -12,7 +12,7 @@ use quipu_ledger::certificate::CommitStatement;
 use quipu_ledger::codec;
 use quipu_ledger::export::ExportWriter;
 use quipu_ledger::membership::{ChangeRequest, MembershipRecord, SignedRequest};
-use quipu_ledger::operation::{Condition, Namespace, Version};
+use quipu_ledger::operation::{Condition, Namespace};
 use quipu_ledger::proof::StateQuery;
 use quipu_ledger::prover::{AssembledProof, ReceiptOptions};
 use quipu_ledger::receipt::VerifyPolicy;
@@ -31,6 +31,7 @@ use serde_json::{Value, json};
 
 use crate::chain::{Chain, by, with_newcomer};
 use crate::fixture::*;
+use crate::generated::names::version_at;
 use crate::{lies, python};
 
 fn hex(bytes: impl AsRef<[u8]>) -> String {
@@ -105,10 +106,7 @@ fn transactions(tip: &ChainTip, blocks: &[Block]) -> Vec<SignedTransaction> {
     let time = tip.header().time.plus(1000);
     let late = time.plus(50_000);
     let make = |sender, number, operations| transaction(network, sender, number, late, operations);
-    let wrong_version = Condition::Version(Version {
-        height: Height(1),
-        position: 300,
-    });
+    let wrong_version = Condition::Version(version_at(1, 300));
     if tip.id().height == Height(1) {
         return vec![
             make(
@@ -143,10 +141,7 @@ fn transactions(tip: &ChainTip, blocks: &[Block]) -> Vec<SignedTransaction> {
             ),
         ];
     }
-    let written = Condition::Version(Version {
-        height: Height(2),
-        position: 0,
-    });
+    let written = Condition::Version(version_at(2, 0));
     vec![
         make(
             0,

@@ -13,6 +13,7 @@ use quipu_client::protocol::{ResponseBody, TransactionStatus};
 use quipu_client::{Assets, ClientSettings, ReadOptions};
 use quipu_consensus::input::Entropy;
 use quipu_consensus::simulator::random::SimRng;
+use quipu_fixtures::generated::names::hold_action;
 use quipu_ledger::asset::{
     self, Account, Amount, AssetAction, FreezeScope, Instruction, InstructionId, Payment, PostingKind,
 };
@@ -204,10 +205,7 @@ impl Payer {
     }
 
     async fn hold_and_settle(&mut self, from: &str, to: &str, units: u128) {
-        let hold = AssetAction::Hold {
-            payment: payment(from, to, units),
-            deadline: clock::wall().plus(86_400_000),
-        };
+        let hold = hold_action(payment(from, to, units), clock::wall().plus(86_400_000));
         let hold = name(&self.instruct(hold).await);
         let (payment, from, to) = (payment(from, to, units / 2), account(from), account(to));
         let settlement = match self.random.chance(700) {

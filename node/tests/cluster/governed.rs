@@ -8,21 +8,24 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::Signature;
+use quipu_fixtures::fixture::signed_by;
+use quipu_fixtures::generated::names::issued_by;
+pub(crate) use quipu_fixtures::generated::names::{name, namespace};
 use quipu_genesis::development;
 use quipu_ledger::asset::{self, Account, Amount, AssetAction, AssetDefinition, Instruction, InstructionId, Payment};
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, Upgrade};
 use quipu_ledger::membership::{Grant, Membership, MembershipRecord, NamespaceRights};
-use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::policy::{Name, Owner, Policy};
+use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::{Owner, Policy};
 use quipu_ledger::result::Outcome;
-use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
+use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 use quipu_testkit::wait_for_async;
 
 use crate::change_request;
-use crate::processes::{Processes, body};
+use crate::processes::Processes;
 
 pub(crate) const WAIT: Duration = Duration::from_secs(60);
 
@@ -46,12 +49,12 @@ impl Governor {
     }
 
     pub(crate) fn sign(&self, operations: Vec<Operation>) -> SignedTransaction {
-        let body = TransactionBody {
+        signed_by(
+            &self.key,
+            self.network,
+            clock::wall().plus(self.lifetime_ms),
             operations,
-            expires_at: clock::wall().plus(self.lifetime_ms),
-            ..body(&self.key, self.network, "unused", "")
-        };
-        SignedTransaction::sign(body, &self.key).unwrap()
+        )
     }
 
     /// Submits a transaction, which must be executed.
@@ -162,12 +165,9 @@ fn is_joint(block: &Block) -> bool {
     matches!(&block.body().items, Items::Membership(record) if matches!(**record, MembershipRecord::Joint { .. }))
 }
 
-pub(crate) fn namespace(text: &str) -> Namespace {
-    Namespace::new(text).unwrap()
-}
-
-pub(crate) fn name(text: &str) -> Name {
-    Name::new(text).unwrap()
+pub(crate) fn put(space: &str, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Operation {
+    let (namespace, key, value) = (namespace(space), key.into(), value.into());
+    Operation::Put { namespace, key, value }
 }
 
 /// The account `client/LABEL`.
@@ -180,11 +180,7 @@ pub(crate) fn account(label: &str) -> Account {
 
 /// `EUR`, with two decimal places and the issuer `client/mint`.
 pub(crate) fn euro() -> AssetDefinition {
-    AssetDefinition {
-        issuer: account("mint"),
-        decimals: 2.try_into().unwrap(),
-        cap: None,
-    }
+    issued_by(account("mint"))
 }
 
 pub(crate) fn payment(from: &str, to: &str, units: u128) -> Payment {

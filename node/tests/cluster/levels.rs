@@ -13,9 +13,9 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
+use quipu_fixtures::generated::names::put_bytes;
 use quipu_ledger::asset::AssetAction;
 use quipu_ledger::governance::{Level, system_namespace};
-use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
 use quipu_node::config::{ConfigFile, KEY_FILE};
 use quipu_node::protocol::peer::PEER_ALPN;
@@ -78,11 +78,7 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     }
     wait_for(admin[0], "/version", 200, r#""required_level":0,"store_format":5"#);
 
-    let junk = vec![Operation::Put {
-        namespace: system_namespace(),
-        key: "level/1".into(),
-        value: "junk".into(),
-    }];
+    let junk = vec![put_bytes(system_namespace().as_str(), b"level/1", b"junk")];
     let rejection = Rejection::NotPermitted {
         operation: 0,
         namespace: system_namespace(),

@@ -1,9 +1,9 @@
 //! Policies on real nodes, through the Rust client: payments, statements, owners and the causes of refusals.
 
 use quipu_client::ReadOptions;
+use quipu_fixtures::generated::names::{post_action, put_bytes};
 use quipu_ledger::asset::AssetAction;
 use quipu_ledger::governance::Level;
-use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::{Detail, Owner, Policy};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::clock;
@@ -26,10 +26,7 @@ async fn a_statement_has_the_running_balance_after_every_instruction_whatever_th
     let paid = governor.apply(pay("1", "a", "b", 10)).await;
     let refused = governor.send(pay("2", "a", "b", 91)).await;
     assert_eq!(client.detail(&refused, WAIT).await, Ok(Some(Detail::InsufficientFunds)));
-    let post = AssetAction::Post {
-        hold: name("h1"),
-        payment: payment("a", "b", 5),
-    };
+    let post = post_action("h1", payment("a", "b", 5));
     let several = [
         hold("h1", 30),
         hold("h2", 7),
@@ -109,11 +106,7 @@ async fn a_key_is_claimed_once_and_handed_over() {
     assert_eq!((governance.level, governance.next_sequence), (Level::POLICIES, 1));
     assert_eq!(client.policy(&land, WAIT).await, Ok(Some(Policy::Owned)));
 
-    let put = Operation::Put {
-        namespace: land.clone(),
-        key: "plot".into(),
-        value: "deed".into(),
-    };
+    let put = put_bytes(land.as_str(), b"plot", b"deed");
     let refused = governor.send(vec![put.clone()]).await;
     assert_eq!(client.detail(&refused, WAIT).await, Ok(Some(Detail::NoOwner)));
     let (member, organisation) = (Owner::Member(name("client")), Owner::Organisation(name("development")));

@@ -10,8 +10,9 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::Signature;
+use quipu_fixtures::generated::names::put_bytes;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
-use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::operation::Namespace;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 use quipu_testkit::{by_tier, wait_for_async};
@@ -74,11 +75,7 @@ async fn every_rejection_has_its_type(network: &Processes, client: &Client) {
 
     let mut forbidden = body(key, id, "key", "value");
     let namespace = Namespace::new("elsewhere").unwrap();
-    forbidden.operations = vec![Operation::Put {
-        namespace: namespace.clone(),
-        key: b"key".to_vec(),
-        value: Vec::new(),
-    }];
+    forbidden.operations = vec![put_bytes(namespace.as_str(), b"key", b"")];
     let given = rejection(client, &SignedTransaction::sign(forbidden, key).unwrap()).await;
     assert_eq!(
         given,

@@ -6,7 +6,8 @@ use quipu_client::protocol::{ClockStatus, DiskStatus, NodeStatus};
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::{Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
-use quipu_ledger::operation::{Namespace, Operation};
+use quipu_fixtures::fixture::body_of;
+use quipu_fixtures::generated::names::put_bytes;
 use quipu_ledger::store::Store;
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::clock;
@@ -21,18 +22,15 @@ use quipu_node::validation::signature_cache::SignatureCache;
 use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 fn signed(founding: &Founding, sender: &SecretKey, nonce: u8) -> SignedTransaction {
+    let expires_at = TimeMs(clock::wall().get().max(BEGIN_MS) + 60_000);
     let body = TransactionBody {
-        version: 1,
-        network: founding.genesis.network_id(),
-        sender: sender.public(),
         nonce: [nonce; 16],
-        expires_at: TimeMs(clock::wall().get().max(BEGIN_MS) + 60_000),
-        operations: vec![Operation::Put {
-            namespace: Namespace::new("default").unwrap(),
-            key: b"key".to_vec(),
-            value: b"value".to_vec(),
-        }],
-        memo: Vec::new(),
+        ..body_of(
+            sender,
+            founding.genesis.network_id(),
+            expires_at,
+            vec![put_bytes("default", b"key", b"value")],
+        )
     };
     SignedTransaction::sign(body, sender).unwrap()
 }

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use quipu_consensus::message::{Append, Message};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
-use quipu_ledger::block::{Body, ExecutionCommitment, Header, Items};
+use quipu_fixtures::fixture::{transactions_of, vote_statement, votes_of};
+use quipu_ledger::block::{ExecutionCommitment, Header, Items};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::evidence::{Evidence, HaltProof, SignedHeader, VerifiedLocalClaim};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
+use quipu_ledger::vote::SignatureEntry;
 use quipu_node::event_loop::peer_inbound::FrameRoute;
 use quipu_node::limits::SMALL_BLOCK_BYTES;
 use quipu_node::protocol::block::{ChainBlock, to_wire};
@@ -38,10 +39,7 @@ fn block_of(
     number: u64,
     executed: ExecutionCommitment,
 ) -> ChainBlock {
-    let body = Body {
-        items: Items::Transactions(Vec::new()),
-        certificate: None,
-    };
+    let body = transactions_of(Vec::new());
     let parent = tip.header();
     let time = parent.time.plus(number);
     let header = tip.next(parent.term, time, cluster.slot(leader), executed, &body);
@@ -201,10 +199,7 @@ fn a_block_needs_its_proposers_signature_and_those_of_all_senders() {
     *bytes.last_mut().unwrap() ^= 1;
     let forged = SignedTransaction::decode(bytes).unwrap();
     let shown = |transactions: Vec<SignedTransaction>, signer: usize| {
-        let body = Body {
-            items: Items::Transactions(transactions),
-            certificate: None,
-        };
+        let body = transactions_of(transactions);
         bringing(&tip, body, cluster.key(signer))
     };
     let frames = [
@@ -235,14 +230,7 @@ fn a_voter_for_two_candidates_of_one_term_is_named() {
     let (liar, candidate) = (others[liar], others[1 - liar]);
     let last = chain_to(&cluster, leader, first.previous().unwrap());
     let vote = |voter: usize| {
-        let statement = VoteStatement {
-            network: last.network(),
-            engine: EngineId::Raft,
-            term,
-            candidate: cluster.slot(candidate),
-            voter: cluster.slot(voter),
-            last: last.id(),
-        };
+        let statement = vote_statement(&last, term, cluster.slot(candidate), cluster.slot(voter));
         SignatureEntry {
             slot: statement.voter,
             outgoing: false,
@@ -251,10 +239,7 @@ fn a_voter_for_two_candidates_of_one_term_is_named() {
     };
     let mut votes = vec![vote(liar), vote(candidate)];
     votes.sort_unstable_by_key(|vote| vote.slot);
-    let body = Body {
-        items: Items::Votes(votes),
-        certificate: None,
-    };
+    let body = votes_of(votes);
     let parent = last.header();
     let header = last.next(
         term,

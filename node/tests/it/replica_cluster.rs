@@ -8,7 +8,8 @@ use std::sync::Arc;
 use quipu_client::protocol::Rejection;
 use quipu_consensus::message::{Append, Message, VoteResponse, VoteSignature};
 use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs};
-use quipu_ledger::block::{Body, ExecutionCommitment, Items};
+use quipu_fixtures::fixture::votes_of;
+use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::rules::{self, ChainTip, NoAncestors};
 use quipu_node::limits::{EXECUTION_WAIT_MS, UNEXECUTED_BLOCKS};
@@ -314,10 +315,7 @@ fn three_opening_blocks() -> (Arc<ChainTip>, Vec<ChainBlock>) {
     let genesis = Arc::new(ChainTip::genesis(&founding.genesis.block()).unwrap());
     let (mut tip, mut blocks) = (Arc::clone(&genesis), Vec::new());
     for term in 1..=3 {
-        let body = Body {
-            items: Items::Votes(Vec::new()),
-            certificate: None,
-        };
+        let body = votes_of(Vec::new());
         let slot = slot_of(&founding.genesis, &founding.keys[0]);
         let time = TimeMs(BEGIN_MS + term);
         let header = tip.next(Term(term), time, slot, ExecutionCommitment::genesis(), &body);

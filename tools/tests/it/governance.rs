@@ -13,10 +13,10 @@ use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_ledger::membership::SignedRequest;
-use quipu_ledger::operation::{Namespace, Operation};
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 use serde_json::{Value, json};
 
+use crate::fixture::signed_by;
+use crate::generated::names::put_bytes;
 use crate::organisations::Network as Consortium;
 use crate::run::network::Network;
 use crate::run::web::python_is_there;
@@ -78,20 +78,12 @@ impl Consortium {
     fn relay(&self, sender: &str) -> ResponseBody {
         let genesis = ceremony::read_complete(&self.path("genesis.toml")).unwrap();
         let sender = self.secret(sender);
-        let body = TransactionBody {
-            version: TRANSACTION_VERSION,
-            network: genesis.network_id(),
-            sender: sender.public(),
-            nonce: rand::random(),
-            expires_at: quipu_node::clock::wall().plus(120_000),
-            operations: vec![Operation::Put {
-                namespace: Namespace::new("default").unwrap(),
-                key: b"relayed".to_vec(),
-                value: Vec::new(),
-            }],
-            memo: Vec::new(),
-        };
-        let transaction = SignedTransaction::sign(body, &sender).unwrap();
+        let transaction = signed_by(
+            &sender,
+            genesis.network_id(),
+            quipu_node::clock::wall().plus(120_000),
+            vec![put_bytes("default", b"relayed", b"")],
+        );
         quipu_client::transport::runtime().unwrap().block_on(async {
             let (network, key) = (KnownNetwork::new(genesis.block()), self.secret("clerk-acme"));
             let client = Client::for_network(network, &key, ClientSettings::default()).unwrap();

@@ -7,7 +7,9 @@ use futures_util::future::join_all;
 use quipu_client::{Client, ClientSettings, KnownNetwork, Writer};
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
-use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::operation::Operation;
+
+use crate::fixture;
 
 /// A client and a writer of the network in `genesis`, with the key in the file `key`. It needs a tokio runtime.
 pub(crate) fn connect(genesis: &Path, key: &Path) -> (Client, Writer) {
@@ -19,11 +21,7 @@ pub(crate) fn connect(genesis: &Path, key: &Path) -> (Client, Writer) {
 }
 
 pub(crate) fn put(namespace: &str, key: &str) -> Operation {
-    Operation::Put {
-        namespace: Namespace::new(namespace).unwrap(),
-        key: key.into(),
-        value: "value".into(),
-    }
+    fixture::put(namespace, key, "value")
 }
 
 /// Runs `clients` writers on the network whose genesis and key file are in `dir`. Each writes one new key after the

@@ -1,17 +1,19 @@
 //! Who wrote what and when, on the command line and over HTTP.
 
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_crypto::{key_file, random};
+use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_genesis::development::ORGANISATION;
 use quipu_genesis::text::write_time;
-use quipu_ledger::operation::{Condition, Namespace, Operation};
+use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::store::Store;
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 use quipu_testkit::{http, wait_until};
 use serde_json::{Value, json};
 
+use crate::fixture;
+use crate::generated::names::put_bytes;
 use crate::run::network::Network;
 use crate::run::{said, text};
 use crate::site::{replace_file, surroundings};
@@ -59,16 +61,12 @@ impl Node {
         let key = key_file::read(&self.network.path("client.key"), None).unwrap();
         let genesis = ceremony::read_complete(&self.network.path("genesis.toml")).unwrap();
         move |operations| {
-            let body = TransactionBody {
-                version: TRANSACTION_VERSION,
-                network: genesis.network_id(),
-                sender: key.public(),
-                nonce: random::bytes().unwrap(),
-                expires_at: clock::wall().plus(genesis.membership().parameters.max_lifetime_ms / 2),
+            fixture::signed_by(
+                &key,
+                genesis.network_id(),
+                clock::wall().plus(genesis.membership().parameters.max_lifetime_ms / 2),
                 operations,
-                memo: Vec::new(),
-            };
-            SignedTransaction::sign(body, &key).unwrap()
+            )
         }
     }
 
@@ -78,19 +76,11 @@ impl Node {
 }
 
 fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Operation {
-    Operation::Put {
-        namespace: Namespace::new("default").unwrap(),
-        key: key.into(),
-        value: value.into(),
-    }
+    put_bytes("default", &key.into(), &value.into())
 }
 
 fn require(key: &str, condition: Condition) -> Operation {
-    Operation::Require {
-        namespace: Namespace::new("default").unwrap(),
-        key: key.into(),
-        condition,
-    }
+    fixture::require("default", key, condition)
 }
 
 fn origin(object: &Value) -> Value {

@@ -8,13 +8,14 @@ use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_ledger::intent::{Decision, Intent, Leg, SignedIntent};
-use quipu_ledger::operation::{Condition, Namespace, Operation};
+use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::Name;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::step::Step;
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 use quipu_node::clock;
 
+use crate::fixture::signed_by;
+use crate::generated::names::require_bytes;
 use crate::run::network::Network;
 
 #[test]
@@ -31,16 +32,7 @@ fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
     let genesis = ceremony::read_complete(&devnet.path("genesis.toml")).unwrap();
     let (network, runtime) = (genesis.network_id(), quipu_client::transport::runtime().unwrap());
     let send = |key: &SecretKey, operations: Vec<Operation>| {
-        let body = TransactionBody {
-            version: TRANSACTION_VERSION,
-            network,
-            sender: key.public(),
-            nonce: rand::random(),
-            expires_at: clock::wall().plus(60_000),
-            operations,
-            memo: Vec::new(),
-        };
-        let transaction = SignedTransaction::sign(body, key).unwrap();
+        let transaction = signed_by(key, network, clock::wall().plus(60_000), operations);
         // A client that has been told to wait would answer "busy" without asking the node.
         let client = Client::for_network(KnownNetwork::new(genesis.block()), key, ClientSettings::default()).unwrap();
         match runtime
@@ -55,11 +47,7 @@ fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
     };
     let relay = |step: Step| send(&reader, step.operations(network, &|_| None));
     // These cost 8 units of the allowance of 256, and 16 in a step that applies them.
-    let condition = Operation::Require {
-        namespace: Namespace::new("default").unwrap(),
-        key: vec![b'k'; 1024],
-        condition: Condition::Absent,
-    };
+    let condition = require_bytes("default", &[b'k'; 1024], Condition::Absent);
     let conditions = vec![condition; 30];
     let intent = |key: &SecretKey, lifetime_ms| {
         let (signer, operations) = (key.public(), conditions.clone());

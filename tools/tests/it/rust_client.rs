@@ -15,12 +15,13 @@ use quipu_client::ledger::asset::{
     Account, AccountStatus, Amount, AssetAction, FreezeScope, InstructionId, Payment, RecordKey, StatementFilter,
 };
 use quipu_client::ledger::codec;
-use quipu_client::ledger::operation::{Condition, Namespace, Operation};
+use quipu_client::ledger::operation::{Condition, Namespace};
 use quipu_client::ledger::policy::{Detail, Name};
 use quipu_client::ledger::result::Outcome;
 use quipu_client::{Applied, Asset, Client, ClientSettings, KnownNetwork, ReadOptions, WriteError, Writer};
 use rustix::process::Signal;
 
+use crate::generated::names::{hold_action, put_bytes, require_bytes, void_action};
 use crate::load::{connect, put};
 use crate::packages::assets;
 use crate::run::network::{Network, signal};
@@ -54,11 +55,7 @@ async fn distinguishes_an_unknown_outcome_from_a_transaction_that_was_not_accept
     let secret = key_file::read(&network.path("client.key"), None).unwrap();
     let connect = || Client::for_network(KnownNetwork::new(genesis.block()), &secret, ClientSettings::default());
     let put = |namespace| {
-        let put = Operation::Put {
-            namespace: Namespace::new(namespace).unwrap(),
-            key: "key".into(),
-            value: "value".into(),
-        };
+        let put = put_bytes(namespace, b"key", b"value");
         assets::sign(genesis.network_id(), &secret, vec![put]).unwrap()
     };
 
@@ -225,11 +222,7 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     };
 
     // The repetition fails at the condition, before the ledger looks at the id.
-    let is_new = Operation::Require {
-        namespace: Namespace::new("notary").unwrap(),
-        key: "rust-delivery".into(),
-        condition: Condition::Absent,
-    };
+    let is_new = require_bytes("notary", b"rust-delivery", Condition::Absent);
     let sale = [vec![is_new, put("notary", "rust-delivery")], pay(&asset, "rust-1", 100)].concat();
     let (first, again) = (alice.apply(&sale).await.unwrap(), alice.apply(&sale).await.unwrap());
     assert_eq!((first.repeated, again.repeated), (false, true));
@@ -253,16 +246,9 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     );
 
     let (payment, deadline) = (payment(200), TimeMs(u64::MAX));
-    let hold = AssetAction::Hold {
-        payment: payment.clone(),
-        deadline,
-    };
+    let hold = hold_action(payment.clone(), deadline);
     alice.instruct(&asset, name("rust-hold"), hold).await.unwrap();
-    let void = AssetAction::Void {
-        hold: name("rust-hold"),
-        from: from.clone(),
-        to: to.clone(),
-    };
+    let void = void_action("rust-hold", from.clone(), to.clone());
     bob.instruct(&asset, name("rust-void"), void).await.unwrap();
     let balance = cash.balance(&from, asset.name(), None).await.unwrap().unwrap().value;
     assert_eq!((balance.available, balance.held), (8650, 0));

@@ -18,6 +18,7 @@ use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::shard::stored_key;
 use serde_json::{Value, json};
 
+use crate::generated::names::put_bytes;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, text};
 
@@ -352,11 +353,7 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
     net.ok(&format!("tx delete {absent}"));
 
     let (home, other) = (net.ledger("shard1"), net.ledger("shard2"));
-    let put = |namespace: &str, key: Vec<u8>| Operation::Put {
-        namespace: Namespace::new(namespace).unwrap(),
-        key,
-        value: b"intent".to_vec(),
-    };
+    let put = |namespace: &str, key: Vec<u8>| put_bytes(namespace, &key, b"intent");
     let leg = |ledger: &Ledger, operations| Leg {
         network: ledger.network(),
         signer: ledger.key.public(),

@@ -10,17 +10,17 @@ use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::hash::{Context, Hasher};
 use quipu_crypto::key_file;
 use quipu_ledger::backup::{BackupManifest, FileRecord, MANIFEST_FILE};
-use quipu_ledger::block::{Block, Body, Items};
+use quipu_ledger::block::Block;
 use quipu_ledger::codec;
 use quipu_ledger::export::{ExportReader, ExportWriter};
 use quipu_ledger::governance::{Approved, Level, Upgrade, system_namespace};
 use quipu_ledger::membership::SignedRequest;
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::{LogChange, Store};
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 use quipu_testkit::wait_for;
 use serde_json::{Value, json};
 
+use crate::fixture::{signed_by, transactions_of};
 use crate::organisations::Network;
 use crate::policies::{assert_mentions, error_of};
 use crate::run::{self, CommandOutput, text};
@@ -236,19 +236,12 @@ pub(crate) fn later_upgrade(network: &run::network::Network, blocks: &[Block]) -
         expires_at: last.time.plus(60_000),
     };
     let approvals = vec![("development".to_owned(), key("administrator.key").sign(&request.hash()))];
-    let body = TransactionBody {
-        version: TRANSACTION_VERSION,
-        network: last.network,
-        sender: sender.public(),
-        nonce: Default::default(),
-        expires_at: request.expires_at,
-        operations: vec![Approved { request, approvals }.to_put()],
-        memo: Vec::new(),
-    };
-    let body = Body {
-        items: Items::Transactions(vec![SignedTransaction::sign(body, &sender).unwrap()]),
-        certificate: None,
-    };
+    let body = transactions_of(vec![signed_by(
+        &sender,
+        last.network,
+        request.expires_at,
+        vec![Approved { request, approvals }.to_put()],
+    )]);
     let header = tip.next(last.term, last.time, last.proposer, last.executed, &body);
     rules::seal(header, body, &key("node1/node.key")).unwrap()
 }

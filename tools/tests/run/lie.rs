@@ -6,6 +6,7 @@ use std::path::Path;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key_file;
+use quipu_fixtures::fixture::commit_statement;
 use quipu_genesis::ceremony;
 use quipu_ledger::block::{BlockKind, ExecutionCommitment, HEADER_VERSION, Header};
 use quipu_ledger::certificate::CommitStatement;
@@ -57,14 +58,7 @@ pub(crate) fn overruled(folder: &Path) -> Vec<u8> {
         certificate: Hash::ZERO,
         chain_root: Hash::ZERO,
     };
-    let statement = CommitStatement {
-        network: header.network,
-        engine: EngineId::Raft,
-        view: header.term,
-        height: header.height,
-        hash: header.hash(),
-        membership: header.membership,
-    };
+    let statement = commit_statement(&header, header.term);
     let signature = |slot: u32| {
         let key = key_file::read(&folder.join(format!("node{slot}/node.key")), None).unwrap();
         SignatureEntry {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::TimeMs;
 use quipu_fixtures::linked::{FUNDS, Ledger, decide, finish, intent, leg, pay, signed, swap};
-use quipu_ledger::asset::AssetAction;
 use quipu_ledger::codec;
 use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::intent::Decision::{Abort, Commit};
@@ -18,6 +17,7 @@ use quipu_ledger::step::{Authority, Step};
 use crate::fixture::{put, require};
 use crate::generated::chain::{grant, instruct};
 use crate::generated::names::*;
+use crate::generated::names::{hold_action, post_action, void_action};
 
 /// The home ledger and another one, which have both prepared a swap.
 fn prepared() -> (Ledger, Ledger, SignedIntent) {
@@ -248,30 +248,13 @@ fn a_commit_applies_after_the_deadline_of_a_hold() {
     let [mut home, mut ledger] = Ledger::linked();
     let soon = ledger.chain.next_time().plus(2000);
     let (later, paid) = (soon.plus(60_000), || payment("alice", "bob", 10));
-    let hold = |id, deadline| {
-        instruct(
-            member("alice"),
-            id,
-            "EUR",
-            AssetAction::Hold {
-                payment: paid(),
-                deadline,
-            },
-        )
-    };
+    let hold = |id, deadline| instruct(member("alice"), id, "EUR", hold_action(paid(), deadline));
     assert_eq!(
         ledger.send(ALICE, [hold("posted", later), hold("voided", soon)]),
         Ok(())
     );
-    let post = AssetAction::Post {
-        hold: name("posted"),
-        payment: paid(),
-    };
-    let void = AssetAction::Void {
-        hold: name("voided"),
-        from: account("alice"),
-        to: account("bob"),
-    };
+    let post = post_action("posted", paid());
+    let void = void_action("voided", account("alice"), account("bob"));
     let legs = [
         leg(
             &ledger,
@@ -339,10 +322,7 @@ fn the_largest_intent_fits_all_its_transactions() {
             member("alice"),
             &number.to_string(),
             "EUR",
-            AssetAction::Hold {
-                payment: payment.clone(),
-                deadline,
-            },
+            hold_action(payment.clone(), deadline),
         )
     };
     let holds = Vec::from_iter((0..100).map(hold));

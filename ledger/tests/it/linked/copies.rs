@@ -11,9 +11,9 @@ use quipu_ledger::transfer;
 use quipu_ledger::verify::{self, VerifyOptions};
 
 use super::moves::Move;
-use crate::fixture::put;
+use crate::fixture::{put, small_store};
 use crate::generated::names::*;
-use crate::policies::store_chain::{copy_of, download_from, small};
+use crate::policies::store_chain::{copy_of, download_from};
 
 /// Verifies the ledger's store and export, and copies the store as files and as a snapshot. Both copies must then execute
 /// the blocks that `extend` appends to the ledger's results. `inspect` sees each copy after that.
@@ -36,14 +36,14 @@ pub fn assert_copies_continue(
     assert_eq!(report.unwrap().findings, []);
 
     let (own, download) = download_from(&source, &genesis, dir.path(), &snapshot);
-    let Ok(RestoreOutcome::Whole(download)) = download.assemble(&own, &small(), ExecutionPool::none()) else {
+    let Ok(RestoreOutcome::Whole(download)) = download.assemble(&own, &small_store(), ExecutionPool::none()) else {
         panic!("the snapshot was refused");
     };
     download.install(own, &dir.path().join("data"), &[]).unwrap();
 
     extend(ledger);
     for path in [copy.path(), &dir.path().join("data")] {
-        let store = Store::open_with(path, &small()).unwrap();
+        let store = Store::open_with(path, &small_store()).unwrap();
         let mut executor = Executor::open(&store).unwrap();
         for block in &ledger.chain.blocks[executor.executed().height.next().get() as usize..] {
             if block.header().height > store.tip().height {

@@ -15,6 +15,7 @@ use quipu_ledger::step::Step;
 use crate::fixture::{self, delete, put, require};
 use crate::generated::chain::{grant, instruct};
 use crate::generated::names::*;
+use crate::generated::names::{hold_action, post_action, require_bytes};
 
 /// An intent in which `signer` alone performs `operations` on `ledger`, and which `home` decides.
 fn alone(ledger: &Ledger, home: &Ledger, signer: u8, operations: impl Into<Vec<Operation>>) -> SignedIntent {
@@ -152,11 +153,11 @@ fn locks_stop_every_write_that_could_make_the_commit_fail() {
 #[test]
 fn a_leg_may_lock_only_keys_that_a_signer_could_write() {
     let [mut ledger, home] = Ledger::linked();
-    let balance = Operation::Require {
-        namespace: namespace("cash.balance"),
-        key: codec::encode(&RecordKey::Account(account("alice"), name("EUR"))),
-        condition: Condition::Present,
-    };
+    let balance = require_bytes(
+        "cash.balance",
+        &codec::encode(&RecordKey::Account(account("alice"), name("EUR"))),
+        Condition::Present,
+    );
     let reads = [
         (ALICE, BOB, require("audit", "report", Condition::Absent)),
         (BOB, ALICE, require("deeds.owner", "plot", Condition::Present)),
@@ -303,19 +304,12 @@ fn a_namespace_gets_no_policy_and_no_shards_under_a_lock() {
 fn a_payer_cannot_keep_the_payee_from_posting_a_hold() {
     let [mut ledger, home] = Ledger::linked();
     let (deadline, paid) = (ledger.chain.next_time().plus(60_000), payment("alice", "bob", 10));
-    let hold = AssetAction::Hold {
-        payment: paid.clone(),
-        deadline,
-    };
+    let hold = hold_action(paid.clone(), deadline);
     assert_eq!(
         ledger.send(ALICE, [instruct(member("alice"), "held", "EUR", hold)]),
         Ok(())
     );
-    let read = |record: RecordKey| Operation::Require {
-        namespace: namespace("cash.balance"),
-        key: codec::encode(&record),
-        condition: Condition::Present,
-    };
+    let read = |record: RecordKey| require_bytes("cash.balance", &codec::encode(&record), Condition::Present);
     let id = quipu_ledger::asset::InstructionId {
         owner: member("alice"),
         id: name("held"),
@@ -331,10 +325,7 @@ fn a_payer_cannot_keep_the_payee_from_posting_a_hold() {
     assert_eq!(ledger.prepare(&locks_account), Ok(()));
 
     assert_eq!(ledger.send(BOB, [pay("back", "bob", "alice", 1)]), Err("locked"));
-    let post = AssetAction::Post {
-        hold: name("held"),
-        payment: paid,
-    };
+    let post = post_action("held", paid);
     assert_eq!(ledger.send(BOB, [instruct(member("bob"), "post", "EUR", post)]), Ok(()));
     assert_eq!(ledger.balance("bob"), FUNDS + 10);
 }

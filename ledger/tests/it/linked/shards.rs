@@ -19,6 +19,7 @@ use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_key;
 
 use crate::fixture::put;
+use crate::generated::names::prefix_query;
 use crate::generated::names::*;
 
 /// The request that shards `space` on `ledger`, which then serves the buckets of these keys.
@@ -161,11 +162,7 @@ fn a_proof_of_absence_needs_a_proof_of_ownership_at_the_same_height() {
             .unwrap()
             .verify(&genesis, &VerifyPolicy::default())
     };
-    let prefix = |prefix: &[u8]| StateQuery::Prefix {
-        namespace: namespace(SPREAD),
-        prefix: prefix.to_vec(),
-        after: None,
-    };
+    let prefix = |prefix: &[u8]| prefix_query(SPREAD, prefix);
     assert_eq!(verify(&ownership, prove_key(&mut ledger, &own)).unwrap().entries, []);
     for (ownership, keys) in [
         (ownership.clone(), before_sharding),

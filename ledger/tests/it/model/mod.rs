@@ -21,6 +21,7 @@ use quipu_ledger::transaction::SignedTransaction;
 use serde_bytes::Bytes;
 
 use crate::fixture;
+use crate::generated::names::version_at;
 
 type Key = (String, Vec<u8>);
 
@@ -207,12 +208,7 @@ pub enum TransactionPlan {
 fn operation() -> impl Strategy<Value = Operation> {
     let namespace = prop_oneof![12 => Just("default"), 2 => Just("audit"), 1 => Just("nowhere")];
     let value = || proptest::collection::vec(0_u8..3, 0..2);
-    let version = || {
-        (0_u64..12, 0_u32..3).prop_map(|(height, position)| Version {
-            height: Height(height),
-            position,
-        })
-    };
+    let version = || (0_u64..12, 0_u32..3).prop_map(|(height, position)| version_at(height, position));
     let condition = prop_oneof![
         Just(Condition::Absent),
         Just(Condition::Present),

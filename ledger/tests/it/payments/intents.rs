@@ -10,6 +10,7 @@ use quipu_ledger::step::Step;
 use super::assert_verifiers_agree;
 use crate::generated::chain::instruct;
 use crate::generated::level_4::*;
+use crate::generated::names::require_bytes;
 use crate::generated::names::*;
 use crate::policies::store_chain::instruction_id;
 
@@ -32,11 +33,7 @@ fn execute_locally(ledger: &mut Ledger, signer: u8, operation: Operation) -> Ver
 }
 
 fn require(record: &RecordKey, condition: Condition) -> Operation {
-    Operation::Require {
-        namespace: namespace("cash.balance"),
-        key: codec::encode(record),
-        condition,
-    }
+    require_bytes("cash.balance", &codec::encode(record), condition)
 }
 
 fn require_account(owner: &str) -> Operation {

@@ -14,11 +14,12 @@ use quipu_ledger::step::Step;
 use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Page, ReadView, Store, StoreError};
 use quipu_ledger::transaction::SignedTransaction;
 
-use crate::fixture::{self, delete, put};
+use crate::fixture::{self, delete, put, small_store};
 use crate::generated::chain::instruct;
 use crate::generated::level_4::*;
 use crate::generated::names::*;
-use crate::policies::store_chain::{balance_key, copy_of, download_from, instruction_id, small};
+use crate::generated::names::{balance_key, hold_action, post_action, void_action};
+use crate::policies::store_chain::{copy_of, download_from, instruction_id};
 
 const DAY_MS: u64 = 86_400_000;
 const OLDEST_FIRST: StatementFilter = StatementFilter {
@@ -46,19 +47,9 @@ fn add_day(ledger: &mut Ledger) -> TimeMs {
     let midnight = TimeMs(ledger.chain.next_time().0.next_multiple_of(DAY_MS));
     let id = |word: &str| format!("{word}-{}", midnight.0);
     let by = |owner, word, action| instruct(member(owner), &id(word), "EUR", action);
-    let hold = AssetAction::Hold {
-        payment: payment("alice", "bob", 4),
-        deadline: midnight.plus(DAY_MS),
-    };
-    let post = AssetAction::Post {
-        hold: name(&id("posted")),
-        payment: payment("alice", "bob", 3),
-    };
-    let void = AssetAction::Void {
-        hold: name(&id("voided")),
-        from: account("alice"),
-        to: account("bob"),
-    };
+    let hold = hold_action(payment("alice", "bob", 4), midnight.plus(DAY_MS));
+    let post = post_action(&id("posted"), payment("alice", "bob", 3));
+    let void = void_action(&id("voided"), account("alice"), account("bob"));
     ledger.chain.clock = Some(midnight);
     apply(
         ledger,
@@ -347,7 +338,7 @@ fn a_pruned_store_answers_rightly_or_not_at_all() {
     let mut ledger = bank(2);
     let last_day = add_day(&mut ledger);
     let copy = copy_of(ledger.store());
-    let pruned = Store::open_with(copy.path(), &small()).unwrap();
+    let pruned = Store::open_with(copy.path(), &small_store()).unwrap();
     pruned.prune(Height(u64::MAX)).unwrap();
     assert_never_wrong(&pruned, ledger.store(), last_day);
 }
@@ -366,11 +357,11 @@ fn a_store_from_a_snapshot_answers_rightly_or_not_at_all() {
 
     let (dir, genesis) = (tempfile::tempdir().unwrap(), ledger.chain.blocks[0].clone());
     let (own, download) = download_from(ledger.store(), &genesis, dir.path(), &snapshot);
-    let Ok(RestoreOutcome::Whole(download)) = download.assemble(&own, &small(), ExecutionPool::none()) else {
+    let Ok(RestoreOutcome::Whole(download)) = download.assemble(&own, &small_store(), ExecutionPool::none()) else {
         panic!("the snapshot was refused");
     };
     download.install(own, &dir.path().join("data"), &[]).unwrap();
-    let restored = Store::open_with(&dir.path().join("data"), &small()).unwrap();
+    let restored = Store::open_with(&dir.path().join("data"), &small_store()).unwrap();
     let mut executor = Executor::open(&restored).unwrap();
     for block in &ledger.chain.blocks[executor.executed().height.next().get() as usize..] {
         if block.header().height > restored.tip().height {

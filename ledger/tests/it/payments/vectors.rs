@@ -6,9 +6,7 @@
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_fixtures::linked::Ledger;
-use quipu_ledger::asset::{
-    self, Account, AccountStatus, Amount, AssetAction, AssetDefinition, Instruction, Payment, RecordKey,
-};
+use quipu_ledger::asset::{self, Account, AccountStatus, Amount, AssetAction, Instruction, Payment, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{GovernanceAction, GovernanceRequest, Level};
 use quipu_ledger::operation::{Condition, Operation};
@@ -17,6 +15,7 @@ use serde_json::{Value, json};
 use crate::generated::chain::{encoded, instruct};
 use crate::generated::level_4::*;
 use crate::generated::names::*;
+use crate::generated::names::{issued_by, require_bytes};
 use crate::policies::spec_vectors::{MAX_AMOUNT, assert_unchanged, assert_verifier_agrees, example, reading, rejected};
 use crate::policies::store_chain::instruction_id;
 
@@ -153,11 +152,7 @@ fn with_long_names() -> Vec<Operation> {
 }
 
 fn readings() -> Vec<Value> {
-    let definition = AssetDefinition {
-        issuer: account("mint"),
-        decimals: 2.try_into().unwrap(),
-        cap: None,
-    };
+    let definition = issued_by(account("mint"));
     let guards = asset::guards(&namespace("cash"), &name("EUR"), &definition).unwrap();
     let issuer = |space, asset, owner| asset::issuer_guard(&namespace(space), &name(asset), &account(owner)).unwrap();
     let put = |owner, action| instruct(member(owner), "1", "EUR", action);
@@ -165,11 +160,11 @@ fn readings() -> Vec<Value> {
     let payments = ["mint", "bank"].map(|payer| put(payer, AssetAction::Transfer(payment(payer, "alice", 1250))));
     let guarded = |why, puts: &[Operation], further: &[Operation]| reading(why, &[puts, &guards, further].concat());
     let [bank, court] = ["bank", "court"].map(|owner| issuer("cash", "EUR", owner));
-    let no_account = Operation::Require {
-        namespace: bank.namespace().clone(),
-        key: bank.key().to_vec(),
-        condition: Condition::Value(codec::encode(&definition)),
-    };
+    let no_account = require_bytes(
+        bank.namespace().as_str(),
+        bank.key(),
+        Condition::Value(codec::encode(&definition)),
+    );
     vec![
         guarded("every action", &every_action, &[]),
         reading("no guard", &every_action),

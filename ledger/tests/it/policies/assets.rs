@@ -4,10 +4,8 @@ use std::convert::Infallible;
 
 use proptest::prelude::*;
 use quipu_crypto::id::TimeMs;
-use quipu_ledger::asset::{
-    self, Account, Amount, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, OpenHold, Payment,
-    RecordKey,
-};
+use quipu_fixtures::linked::pay;
+use quipu_ledger::asset::{self, Account, Amount, AssetAction, Balance, Instruction, OpenHold, Payment, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::execute::{ExecuteError, GovernedView, ReplayKey, Sequential, StateView, execute_governed};
 use quipu_ledger::membership::Grant;
@@ -16,29 +14,11 @@ use quipu_ledger::policy::{Detail, Owner};
 use quipu_ledger::result::Reason;
 use quipu_ledger::state::{DigestMode, PriorValue, StateKey};
 
-use super::chain::{ALICE, BOB, CAROL, Chain, account, member, name, namespace, payment, put_bytes, refused};
+use super::chain::{ALICE, BOB, CAROL, Chain, account, name, namespace, payment, put_bytes, refused};
+use super::store_chain::instruct;
 use crate::fixture::{delete, put};
 use crate::generated::maps::Maps;
-
-fn instruct(owner: &str, id: &str, action: AssetAction) -> Operation {
-    let id = InstructionId {
-        owner: member(owner),
-        id: name(id),
-    };
-    Instruction {
-        asset: name("EUR"),
-        action,
-    }
-    .to_put(&namespace("cash"), &id)
-}
-
-fn pay(id: &str, from: &str, to: &str, units: u128) -> Operation {
-    instruct(from, id, AssetAction::Transfer(payment(from, to, units)))
-}
-
-fn balance_key(owner: &str) -> Vec<u8> {
-    codec::encode(&RecordKey::Account(account(owner), name("EUR")))
-}
+use crate::generated::names::{balance_key, hold_action, issued_by, post_action, require_bytes, void_action};
 
 /// The available and held amounts of Alice, Bob and Carol.
 fn balances(chain: &Chain) -> [(i128, i128); 3] {
@@ -51,11 +31,7 @@ fn balances(chain: &Chain) -> [(i128, i128); 3] {
 /// Carol issues EUR without a cap, and Alice has 100.
 fn bank() -> Chain {
     let mut chain = Chain::default();
-    let definition = AssetDefinition {
-        issuer: account("carol"),
-        decimals: 2.try_into().unwrap(),
-        cap: None,
-    };
+    let definition = issued_by(account("carol"));
     let block = vec![
         chain.sign(CAROL, [instruct("carol", "define", AssetAction::Define(definition))]),
         chain.sign(ALICE, [instruct("alice", "open", AssetAction::Open(account("alice")))]),
@@ -128,11 +104,11 @@ fn instructions_succeed_or_fail_together_with_the_rest_of_their_transaction() {
         ((100, 0), None)
     );
 
-    let emptied = Operation::Require {
-        namespace: namespace("cash.balance"),
-        key: balance_key("alice"),
-        condition: Condition::Value(codec::encode(&Balance::default())),
-    };
+    let emptied = require_bytes(
+        "cash.balance",
+        &balance_key("alice"),
+        Condition::Value(codec::encode(&Balance::default())),
+    );
     assert_eq!(chain.send(ALICE, [&order(40)[..], &[emptied]].concat()), Ok(()));
     assert_eq!(balances(&chain), [(0, 0), (100, 0), (-100, 0)]);
 }
@@ -141,35 +117,9 @@ fn instructions_succeed_or_fail_together_with_the_rest_of_their_transaction() {
 fn a_hold_is_posted_only_before_its_deadline_and_voided_by_others_only_from_then_on() {
     let mut chain = bank();
     let deadline = chain.next_time().plus(2_000);
-    let hold = |id| {
-        instruct(
-            "alice",
-            id,
-            AssetAction::Hold {
-                payment: payment("alice", "bob", 30),
-                deadline,
-            },
-        )
-    };
-    let post = |hold: &str, units| {
-        instruct(
-            "bob",
-            hold,
-            AssetAction::Post {
-                hold: name(hold),
-                payment: payment("alice", "bob", units),
-            },
-        )
-    };
-    let void = instruct(
-        "alice",
-        "void",
-        AssetAction::Void {
-            hold: name("b"),
-            from: account("alice"),
-            to: account("bob"),
-        },
-    );
+    let hold = |id| instruct("alice", id, hold_action(payment("alice", "bob", 30), deadline));
+    let post = |hold: &str, units| instruct("bob", hold, post_action(hold, payment("alice", "bob", units)));
+    let void = instruct("alice", "void", void_action("b", account("alice"), account("bob")));
     assert_eq!(chain.send(ALICE, [hold("a"), hold("b")]), Ok(()));
     assert_eq!(balances(&chain)[0], (40, 60));
 
@@ -209,10 +159,7 @@ fn a_hold_cannot_be_posted_from_another_account_of_its_owner() {
         to: savings.clone(),
         ..payment("alice", "alice", 30)
     };
-    let hold = AssetAction::Hold {
-        payment: payment.clone(),
-        deadline: TimeMs(u64::MAX),
-    };
+    let hold = hold_action(payment.clone(), TimeMs(u64::MAX));
     let open = AssetAction::Open(savings.clone());
     assert_eq!(
         chain.send(
@@ -221,13 +168,13 @@ fn a_hold_cannot_be_posted_from_another_account_of_its_owner() {
         ),
         Ok(())
     );
-    let post = AssetAction::Post {
-        hold: name("hold"),
-        payment: Payment {
+    let post = post_action(
+        "hold",
+        Payment {
             from: savings,
             ..payment
         },
-    };
+    );
     assert_eq!(
         chain.send(ALICE, [instruct("alice", "post", post)]),
         refused(Detail::HoldMismatch)

@@ -7,7 +7,7 @@ use quipu_crypto::lthash::LtHash;
 use quipu_ledger::block::{Block, HEADER_VERSION};
 use quipu_ledger::execute::{Effects, ExecuteError, Sequential, execute_governed};
 use quipu_ledger::governance::{Approved, Governance, GovernanceAction, GovernanceRequest, Level, Upgrade};
-use quipu_ledger::membership::{Grant, Membership, NamespaceRights};
+use quipu_ledger::membership::{Grant, Membership};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::{Detail, Policy};
 use quipu_ledger::result::{Outcome, Reason};
@@ -16,6 +16,7 @@ use quipu_ledger::state::StateKey;
 use quipu_ledger::transaction::SignedTransaction;
 
 use crate::fixture;
+use crate::generated::chain::{approve_request, approve_upgrade, grant};
 use crate::generated::maps::Maps;
 pub use crate::generated::names::*;
 use crate::generated::threads::Threads;
@@ -90,13 +91,7 @@ impl Chain {
     }
 
     pub fn grant(&mut self, space: &str, writers: &[Grant]) {
-        let namespaces = &mut self.membership.namespaces;
-        namespaces.retain(|rights| rights.name.as_str() != space);
-        namespaces.push(NamespaceRights {
-            name: namespace(space),
-            writers: writers.to_vec(),
-        });
-        namespaces.sort_by(|a, b| a.name.cmp(&b.name));
+        grant(&mut self.membership, space, writers);
     }
 
     /// The time of the next block.
@@ -115,8 +110,7 @@ impl Chain {
             expires_at: self.next_time().plus(600_000),
         };
         change(&mut request);
-        let approvals = approvals(&request.hash(), 2);
-        Approved { request, approvals }
+        approve_upgrade(request)
     }
 
     pub fn set_policy(&self, sequence: u64, space: &str, policy: Policy) -> Approved<GovernanceRequest> {
@@ -130,8 +124,7 @@ impl Chain {
             expires_at: self.next_time().plus(600_000),
             action,
         };
-        let approvals = approvals(&request.hash(), 2);
-        Approved { request, approvals }
+        approve_request(request)
     }
 
     pub fn sign(&mut self, sender: u8, operations: impl Into<Vec<Operation>>) -> SignedTransaction {

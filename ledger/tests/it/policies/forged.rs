@@ -2,6 +2,7 @@
 //! them, and name the transaction.
 
 use quipu_crypto::id::{Height, TransactionId};
+use quipu_fixtures::linked::pay;
 use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
@@ -12,7 +13,7 @@ use quipu_ledger::verify::{self, AuditFinding, VerifyOptions};
 use quipu_ledger::{codec, transfer};
 
 use super::chain::{ALICE, BOB, CAROL, member, put_bytes};
-use super::spec::{define_assets, has_python, transfer, verify as verify_with_python};
+use super::spec::{define_assets, has_python, verify as verify_with_python};
 use super::store_chain::{copy_of, create};
 use crate::fixture::raw::Raw;
 use crate::fixture::{delete, put};
@@ -39,8 +40,8 @@ impl Forgery {
             (ALICE, put("notary", "contract", "hash")),
             (ALICE, put_bytes("deeds.owner", b"plot", &member("alice").encode())),
             (ALICE, put("deeds", "plot", "deed")),
-            (BOB, transfer("paid", "bob", "alice", 1)),
-            (BOB, transfer("refused", "bob", "alice", 99)),
+            (BOB, pay("paid", "bob", "alice", 1)),
+            (BOB, pay("refused", "bob", "alice", 99)),
         ]);
         (chain.commits, chain.ignores_policies) = (false, true);
         let honest = [
@@ -100,9 +101,9 @@ impl Forgery {
 
 fn assert_each_broken_rule_is_named(format: u8) {
     for (operation, detail) in [
-        (transfer("overdraft", "bob", "alice", 10), Detail::InsufficientFunds),
-        (transfer("theft", "alice", "bob", 1), Detail::NotOwner),
-        (transfer("paid", "bob", "alice", 1), Detail::IdUsed),
+        (pay("overdraft", "bob", "alice", 10), Detail::InsufficientFunds),
+        (pay("theft", "alice", "bob", 1), Detail::NotOwner),
+        (pay("paid", "bob", "alice", 1), Detail::IdUsed),
         (put("notary", "contract", "other"), Detail::AlreadyWritten),
         (delete("notary", "contract"), Detail::ReadOnly),
         (put("deeds", "plot", "mine"), Detail::NotOwner),
@@ -143,7 +144,7 @@ fn both_verifiers_name_the_transaction_that_broke_a_rule_in_format_2() {
 
 #[test]
 fn both_verifiers_list_the_candidates_if_several_outcomes_are_false() {
-    let thefts = ["first", "second"].map(|id| transfer(id, "alice", "bob", 1));
+    let thefts = ["first", "second"].map(|id| pay(id, "alice", "bob", 1));
     let forgery = Forgery::new(HEADER_VERSION, &thefts);
     let mut reports = vec![forgery.findings_in_export()[0].detail.clone()];
     reports.extend(has_python().then(|| verify_with_python(&forgery.chain, 3)));
@@ -159,7 +160,7 @@ fn both_verifiers_list_the_candidates_if_several_outcomes_are_false() {
 #[test]
 fn no_transaction_is_blamed_if_only_the_state_is_false() {
     // The payment is lawful, but the forged state has the balances from before it.
-    let forgery = Forgery::new(HEADER_VERSION, &[transfer("lawful", "bob", "alice", 9)]);
+    let forgery = Forgery::new(HEADER_VERSION, &[pay("lawful", "bob", "alice", 9)]);
     let findings = forgery.findings_in_export();
     assert_eq!(findings[0].height(), Some(Height(10)));
     assert_eq!(

@@ -15,6 +15,7 @@ use quipu_ledger::policy::{Detail, Name, Owner};
 
 use super::chain::{CAROL, Chain, Verdict, member, name, namespace, refused_at};
 use crate::generated::level_4::{NEW_DETAILS, random_action};
+use crate::generated::names::hold_action;
 
 /// What the model knows. It has no balances: they are sums over the postings and the holds.
 #[derive(Clone, Default)]
@@ -401,10 +402,7 @@ fn build(books: &Books, chain: &Chain, choices: Choices) -> (InstructionId, Inst
         }),
         1..=3 => AssetAction::Open(payment.from),
         4..=8 => AssetAction::Transfer(payment),
-        9..=11 => AssetAction::Hold {
-            payment,
-            deadline: chain.next_time().plus(u64::from(variant % 4) * 1_000),
-        },
+        9..=11 => hold_action(payment, chain.next_time().plus(u64::from(variant % 4) * 1_000)),
         12 | 13 => AssetAction::Post { hold, payment },
         _ => AssetAction::Void {
             hold,

@@ -6,17 +6,17 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use quipu_fixtures::linked::pay;
 use quipu_ledger::asset::{self, Amount, AssetAction, AssetDefinition, Instruction};
 use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::codec;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::membership::Grant;
-use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Policy;
 use quipu_ledger::result::{Outcome, Reason};
 use serde_json::json;
 
-use super::chain::{ALICE, BOB, CAROL, STRANGER, account, member, payment};
+use super::chain::{ALICE, BOB, CAROL, STRANGER, account, member};
 use crate::fixture;
 use crate::generated::chain::{ExportedChain, UNKNOWN_LEVEL, approve_request, grant, instruct};
 use crate::generated::traffic::Traffic;
@@ -84,13 +84,9 @@ pub fn define_assets(chain: &mut ExportedChain) {
             BOB,
             instruct(member("bob"), "o", "EUR", AssetAction::Open(account("bob"))),
         ),
-        (ALICE, transfer("issue", "alice", "bob", 10)),
+        (ALICE, pay("issue", "alice", "bob", 10)),
     ]);
     assert_eq!(outcomes, [Outcome::Applied; 4]);
-}
-
-pub fn transfer(id: &str, from: &str, to: &str, units: u128) -> Operation {
-    instruct(member(from), id, "EUR", AssetAction::Transfer(payment(from, to, units)))
 }
 
 fn random_chain(format: u8, has_journal: bool, seed: u64) -> ExportedChain {

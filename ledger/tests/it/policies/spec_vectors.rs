@@ -26,6 +26,7 @@ use serde_json::{Value, json};
 
 use super::chain::{ALICE, BOB, account, member, name, namespace, payment, put_bytes};
 use crate::generated::chain::{ExportedChain, approve_request, encoded, instruct};
+use crate::generated::names::{hold_action, issued_by, post_action, void_action};
 use crate::{fixture, python};
 
 const FILE: &str = "vectors-level-1.json";
@@ -144,10 +145,7 @@ fn asset_encodings() -> Vec<Value> {
             json!({ "transfer": payment_fields }),
         ),
         instruction(
-            AssetAction::Hold {
-                payment: payment.clone(),
-                deadline,
-            },
+            hold_action(payment.clone(), deadline),
             json!({ "hold": { "deadline": "300", "payment": payment_fields } }),
         ),
         instruction(
@@ -271,14 +269,7 @@ fn readings() -> Vec<Value> {
         put("mint", "1", AssetAction::Define(definition.clone())),
         instruct(customer.owner.clone(), "2", "EUR", AssetAction::Open(customer)),
         put("mint", "3", AssetAction::Transfer(payment("mint", "alice", 10_000))),
-        put(
-            "alice",
-            "order",
-            AssetAction::Hold {
-                payment: reserved.clone(),
-                deadline,
-            },
-        ),
+        put("alice", "order", hold_action(reserved.clone(), deadline)),
         put(
             "bob",
             "4",
@@ -339,15 +330,8 @@ fn chain() -> ExportedChain {
     let alice = |id, action| (ALICE, instruct(member("alice"), id, "EUR", action));
     let bob = |id, action| (BOB, instruct(member("bob"), id, "EUR", action));
     let deadline = chain.next_time().plus(60_000);
-    let hold = |units| AssetAction::Hold {
-        payment: payment("bob", "alice", units),
-        deadline,
-    };
-    let definition = AssetDefinition {
-        issuer: account("alice"),
-        decimals: 2.try_into().unwrap(),
-        cap: None,
-    };
+    let hold = |units| hold_action(payment("bob", "alice", units), deadline);
+    let definition = issued_by(account("alice"));
     chain.send([
         alice("define", AssetAction::Define(definition)),
         bob("open", AssetAction::Open(account("bob"))),
@@ -361,21 +345,8 @@ fn chain() -> ExportedChain {
         (ALICE, fixture::put("deeds", "plot", "deed")),
     ]);
     chain.send([
-        alice(
-            "post",
-            AssetAction::Post {
-                hold: name("posted"),
-                payment: payment("bob", "alice", 250),
-            },
-        ),
-        alice(
-            "void",
-            AssetAction::Void {
-                hold: name("voided"),
-                from: account("bob"),
-                to: account("alice"),
-            },
-        ),
+        alice("post", post_action("posted", payment("bob", "alice", 250))),
+        alice("void", void_action("voided", account("bob"), account("alice"))),
         (BOB, fixture::put("notary", "contract", "other")),
         (ALICE, put_bytes("deeds.owner", b"plot", &member("bob").encode())),
         (ALICE, fixture::delete("deeds", "plot")),

@@ -16,8 +16,9 @@ use quipu_ledger::store::{LogChange, Store};
 
 use super::chain::{ALICE, BOB, CAROL, name, namespace, payment};
 use super::store_chain::*;
-use crate::fixture::{self, put};
+use crate::fixture::{self, put, small_store};
 use crate::generated::chain::UNKNOWN_LEVEL;
+use crate::generated::names::{balance_key, hold_action, version_at};
 
 const NOT_PERMITTED: Outcome = Outcome::Failed(Reason::NotPermitted { operation: 0 });
 
@@ -37,10 +38,7 @@ fn computed_values_and_details_can_be_read_at_every_height() {
         chain.run(block);
         let paid = chain.height();
         let (payment, deadline) = (payment("alice", "bob", 5), chain.tip.header().time.plus(60_000));
-        let hold = AssetAction::Hold {
-            payment: payment.clone(),
-            deadline,
-        };
+        let hold = hold_action(payment.clone(), deadline);
         let held = chain.apply(ALICE, instruct("alice", "hold", hold));
         let hold = name("hold");
         let posted = chain.apply(BOB, instruct("bob", "post", AssetAction::Post { hold, payment }));
@@ -101,13 +99,7 @@ fn computed_values_and_details_can_be_read_at_every_height() {
 
         // The stored bytes: not deleted, operation 0, one byte of value, which is the policy's tag.
         let (key, position) = (StateKey::new(&namespace(SYSTEM_NAMESPACE), b"policy/cash"), 0);
-        let key = schema::history_key(
-            &key,
-            Version {
-                height: Height(3),
-                position,
-            },
-        );
+        let key = schema::history_key(&key, version_at(3, position));
         assert!(records(&chain.store, Family::History).contains(&(key, vec![0, 0, 1, 2])));
         let key = [paid.get().to_be_bytes().as_slice(), &[0, 0, 0, 1]].concat();
         assert!(records(&chain.store, Family::Transactions).contains(&(key, b"insufficient_funds".to_vec())));
@@ -183,7 +175,7 @@ fn the_required_level_follows_the_log() {
         assert_eq!((store.view().unwrap().height(), store.poisoned()), (from, None));
         let (copy, scratch) = (copy_of(&store), tempfile::tempdir().unwrap());
         for opened in [
-            Store::open_with(copy.path(), &small()),
+            Store::open_with(copy.path(), &small_store()),
             Store::open_read_only(copy.path(), scratch.path()),
         ] {
             let error = opened.unwrap_err();
@@ -198,7 +190,7 @@ fn the_required_level_follows_the_log() {
             .unwrap();
         let copy = copy_of(&store);
         assert_eq!(
-            Store::open_with(copy.path(), &small()).unwrap().required_level(),
+            Store::open_with(copy.path(), &small_store()).unwrap().required_level(),
             required(1, from)
         );
     });

@@ -3,20 +3,18 @@
 use std::path::Path;
 
 use quipu_crypto::id::{Height, Incarnation, Term};
-use quipu_ledger::asset::{self, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, RecordKey};
+use quipu_ledger::asset::{self, AssetAction, Balance, Instruction, InstructionId};
 use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::Certificate;
-use quipu_ledger::codec;
-use quipu_ledger::export::ExportWriter;
 use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, Upgrade};
-use quipu_ledger::membership::{ChangeRequest, Grant, NamespaceRights, SignedRequest};
+use quipu_ledger::membership::{Grant, SignedRequest};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Policy;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::snapshot::{NextFetch, RestoreOutcome, SnapshotDownload, StateSnapshot, StateSyncError};
 use quipu_ledger::store::schema::Family;
-use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreOptions};
+use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::{self, AuditFinding, VerifyError, VerifyOptions, VerifyReport};
 use tempfile::TempDir;
@@ -24,6 +22,8 @@ use tempfile::TempDir;
 use super::chain::{ALICE, BOB, CAROL, account, approvals, member, name, namespace, payment};
 use crate::chain::by;
 use crate::fixture;
+use crate::fixture::small_store;
+use crate::generated::names::{issued_by, rights};
 
 /// A chain format, and whether the network has state proofs.
 pub type Kind = (u8, bool);
@@ -38,16 +38,15 @@ pub fn for_every_kind(test: impl Fn(Kind) + Sync) {
     });
 }
 
-pub fn small() -> StoreOptions {
-    StoreOptions {
-        block_cache: 1 << 20,
-        write_buffers: 4 << 20,
-        ..StoreOptions::default()
-    }
-}
-
 pub fn create(dir: &Path, genesis: &Block) -> Store {
-    Store::create_with(dir, genesis.header().network, genesis, Incarnation([7; 16]), &small()).unwrap()
+    Store::create_with(
+        dir,
+        genesis.header().network,
+        genesis,
+        Incarnation([7; 16]),
+        &small_store(),
+    )
+    .unwrap()
 }
 
 pub fn copy_of(store: &Store) -> TempDir {
@@ -81,10 +80,6 @@ pub fn instruction_id(owner: &str, id: &str) -> InstructionId {
 pub fn instruct(owner: &str, id: &str, action: AssetAction) -> Operation {
     let asset = name("EUR");
     Instruction { asset, action }.to_put(&namespace("cash"), &instruction_id(owner, id))
-}
-
-pub fn balance_key(owner: &str) -> Vec<u8> {
-    codec::encode(&RecordKey::Account(account(owner), name("EUR")))
 }
 
 pub fn available(value: &[u8]) -> i128 {
@@ -127,11 +122,7 @@ impl StoredChain {
         chain.apply(CAROL, chain.upgrade(1, 2));
         chain.apply(CAROL, chain.set_policy(0, "cash", Policy::Assets));
         chain.list(&["cash", "default"]);
-        let definition = AssetDefinition {
-            issuer: account("carol"),
-            decimals: 2.try_into().unwrap(),
-            cap: None,
-        };
+        let definition = issued_by(account("carol"));
         let issue = AssetAction::Transfer(payment("carol", "alice", 100));
         let block = vec![
             chain.sign(CAROL, instruct("carol", "define", AssetAction::Define(definition))),
@@ -229,19 +220,8 @@ impl StoredChain {
     /// Changes the membership so that it lists exactly these namespaces, given in order, for everyone.
     pub fn list(&mut self, spaces: &[&str]) {
         let mut membership = (**self.tip.membership()).clone();
-        let rights = |space: &&str| NamespaceRights {
-            name: namespace(space),
-            writers: vec![Grant::Everyone],
-        };
-        membership.namespaces = spaces.iter().map(rights).collect();
-        let request = ChangeRequest {
-            network: self.tip.network(),
-            nonce: [5; 16],
-            expires_at: self.tip.header().time.plus(60_000),
-            expected_height: self.tip.membership_height(),
-            expected_hash: self.tip.membership_hash(),
-            membership,
-        };
+        membership.namespaces = spaces.iter().map(|space| rights(space, &[Grant::Everyone])).collect();
+        let request = fixture::change_request(&self.tip, self.tip.header().time.plus(60_000), membership);
         let approvals = approvals(&request.hash(), 2);
         let joint = self.tip.begin_change(SignedRequest { request, approvals });
         self.write(fixture::next(&self.tip, fixture::membership_of(joint)));
@@ -271,11 +251,7 @@ impl StoredChain {
     }
 
     pub fn export(&self) -> Vec<u8> {
-        let mut writer = ExportWriter::begin(Vec::new()).unwrap();
-        for block in &self.blocks {
-            writer.put(block, None).unwrap();
-        }
-        writer.end().unwrap()
+        fixture::export(&self.blocks)
     }
 
     pub fn verify(&self, dir: &Path, level: verify::Level) -> Result<VerifyReport, VerifyError> {
@@ -294,7 +270,7 @@ impl StoredChain {
     /// would replace.
     pub fn restore(&self, dir: &Path, snapshot: &StateSnapshot<'_>) -> (Store, Result<RestoreOutcome, StateSyncError>) {
         let (own, download) = self.download(dir, snapshot);
-        let outcome = download.assemble(&own, &small(), ExecutionPool::none());
+        let outcome = download.assemble(&own, &small_store(), ExecutionPool::none());
         (own, outcome)
     }
 
@@ -309,7 +285,7 @@ impl StoredChain {
             panic!("the snapshot was refused");
         };
         download.install(own, &dir.join("data"), &[]).unwrap();
-        Store::open_with(&dir.join("data"), &small()).unwrap()
+        Store::open_with(&dir.join("data"), &small_store()).unwrap()
     }
 }
 
@@ -321,7 +297,7 @@ pub fn download_from(
     snapshot: &StateSnapshot<'_>,
 ) -> (Store, SnapshotDownload) {
     let own = create(&dir.join("data"), genesis);
-    let mut download = SnapshotDownload::open(&dir.join("staging"), &own, &small()).unwrap();
+    let mut download = SnapshotDownload::open(&dir.join("staging"), &own, &small_store()).unwrap();
     let key = fixture::node_key(1);
     loop {
         let added = match download.wanted().unwrap() {

@@ -23,8 +23,9 @@ use super::chain::{ALICE, CAROL, namespace};
 use super::store_chain::*;
 use crate::chain::by;
 use crate::fixture::raw::Raw;
-use crate::fixture::{self, delete, put};
+use crate::fixture::{self, delete, put, small_store};
 use crate::generated::chain::UNKNOWN_LEVEL;
+use crate::generated::names::balance_key;
 
 /// A copy of `store` with changed records.
 fn changed(store: &Store, change: impl FnOnce(&Raw) -> &Raw) -> TempDir {
@@ -72,7 +73,7 @@ fn an_import_has_the_same_records_and_verifies() {
         for level in [Headers, Bodies] {
             assert_eq!(chain.verify(&data, level).unwrap().findings, []);
         }
-        let imported = Store::open_with(&data, &small()).unwrap();
+        let imported = Store::open_with(&data, &small_store()).unwrap();
         assert_eq!(
             (meta_record(&imported, "level"), format_of(&imported)),
             (Some(vec![1, 1, 2]), 6)
@@ -286,7 +287,7 @@ fn a_store_from_a_snapshot_before_the_upgrade_records_it_and_knows_everything() 
 /// Restores the snapshot of `copy`. Returns what its sender is blamed for, or `None` for "upgrade needed".
 fn blame(chain: &StoredChain, copy: &TempDir) -> Option<InvalidSyncData> {
     let (peer, dir) = (
-        Store::open_with(copy.path(), &small()).unwrap(),
+        Store::open_with(copy.path(), &small_store()).unwrap(),
         tempfile::tempdir().unwrap(),
     );
     match chain
@@ -343,7 +344,7 @@ fn a_planted_upgrade_does_not_give_upgrade_needed() {
         let copy = changed(&chain.store, |raw| {
             put_upgrade(raw, &chain.upgrade(UNKNOWN_LEVEL, 2), old)
         });
-        let peer = Store::open_with(copy.path(), &small()).unwrap();
+        let peer = Store::open_with(copy.path(), &small_store()).unwrap();
         for (offered, expected) in [
             (vec![height], InvalidSyncData::Block { height: old }),
             (vec![height, old], InvalidSyncData::State(height)),
@@ -357,7 +358,7 @@ fn a_planted_upgrade_does_not_give_upgrade_needed() {
                     .map(|at| chain.store.backfill_blocks(*at, *at, 1).unwrap());
                 copies.flatten().collect()
             };
-            let outcome = download.assemble_with(&own, &small(), ExecutionPool::none(), fetch_block);
+            let outcome = download.assemble_with(&own, &small_store(), ExecutionPool::none(), fetch_block);
             assert!(matches!(outcome, Ok(RestoreOutcome::Deceived(_, _, data)) if data == expected));
         }
     });
@@ -428,7 +429,7 @@ fn an_upgrade_in_a_downloaded_block_gives_upgrade_needed() {
     record(&[]);
     put_upgrade(&raw, &upgrade, height).delete(Family::Meta, b"level");
     let dir = raw.into_dir();
-    chain.store = Store::open_with(dir.path(), &small()).unwrap();
+    chain.store = Store::open_with(dir.path(), &small_store()).unwrap();
     chain.append(chain.next_block(Vec::new()));
     let block = fixture::next_executed(&chain.tip, executed, fixture::transactions_of(Vec::new()));
     chain.append(block);
@@ -451,7 +452,7 @@ fn the_level_outlasts_the_pruning_of_its_block_but_not_a_corrupt_tail() {
         chain.append(chain.next_block(vec![upgrade]));
         let (block, key) = (chain.blocks[2].clone(), height_key(Height(2)));
         let torn = changed(&chain.store, |raw| raw.put(Family::Headers, &key, b"torn"));
-        let store = Store::open_with(torn.path(), &small()).unwrap();
+        let store = Store::open_with(torn.path(), &small_store()).unwrap();
         assert_eq!((store.required_level(), meta_record(&store, "level")), (None, None));
 
         chain.executor().execute(&block).unwrap();
@@ -479,7 +480,7 @@ fn an_unapproved_upgrade_reads_no_old_membership_block() {
     let copy = changed(&chain.store, |raw| {
         raw.put(Family::Bodies, &height_key(old), b"damaged")
     });
-    let store = Store::open_with(copy.path(), &small()).unwrap();
+    let store = Store::open_with(copy.path(), &small_store()).unwrap();
     let transaction = chain.sign(CAROL, chain.upgrade(1, 1));
     let block = chain.next_block(vec![transaction]);
     store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
@@ -494,7 +495,7 @@ fn an_interrupted_restore_does_not_keep_the_level_of_an_unverified_state() {
     chain.settle();
     let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(1, 2), height));
     let (peer, dir) = (
-        Store::open_with(copy.path(), &small()).unwrap(),
+        Store::open_with(copy.path(), &small_store()).unwrap(),
         tempfile::tempdir().unwrap(),
     );
     let (own, download) = chain.download(dir.path(), &StateSnapshot::take(&peer).unwrap().unwrap());
@@ -507,9 +508,9 @@ fn an_interrupted_restore_does_not_keep_the_level_of_an_unverified_state() {
     let damaged = raw.into_dir();
     std::fs::remove_dir_all(&staged).unwrap();
     std::fs::rename(damaged.path(), &staged).unwrap();
-    let download = SnapshotDownload::open(&staging, &own, &small()).unwrap();
-    assert!(download.assemble(&own, &small(), ExecutionPool::none()).is_err());
-    let store = Store::open_with(&staged, &small()).unwrap();
+    let download = SnapshotDownload::open(&staging, &own, &small_store()).unwrap();
+    assert!(download.assemble(&own, &small_store(), ExecutionPool::none()).is_err());
+    let store = Store::open_with(&staged, &small_store()).unwrap();
     assert_eq!(store.view().unwrap().height(), height);
     assert_eq!((store.required_level(), format_of(&store)), (None, 5));
 }
@@ -522,7 +523,7 @@ fn only_a_computed_key_of_an_upgraded_store_has_a_value_in_its_history() {
             let (height, space) = (chain.apply(ALICE, put(space, "key", "value")), namespace(space));
             let key = schema::history_key(&StateKey::new(&space, b"key"), Version { height, position: 0 });
             let copy = changed(&chain.store, |raw| raw.put(Family::History, &key, &[0, 0, 0]));
-            let store = Store::open_with(copy.path(), &small()).unwrap();
+            let store = Store::open_with(copy.path(), &small_store()).unwrap();
             let read = store.view().unwrap().history(&space, b"key", None, 10, usize::MAX);
             assert!(matches!(read, Err(StoreError::DamagedRecord { .. })), "{read:?}");
         }
@@ -564,7 +565,7 @@ fn an_upgraded_store_starts_with_a_damaged_old_membership_block() {
     let copy = changed(&chain.store, |raw| {
         raw.put(Family::Bodies, &height_key(old), b"damaged")
     });
-    let store = Store::open_with(copy.path(), &small()).unwrap();
+    let store = Store::open_with(copy.path(), &small_store()).unwrap();
     let mut executor = Executor::open(&store).unwrap();
     chain.apply(CAROL, chain.set_policy(0, "cash", Policy::Assets));
     let block = chain.blocks.last().unwrap();

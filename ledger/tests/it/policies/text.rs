@@ -9,6 +9,7 @@ use quipu_ledger::policy::{Name, Owner, OwnerError};
 use super::chain::{account, member, name, namespace, payment};
 use crate::fixture;
 use crate::generated::chain::instruct;
+use crate::generated::names::{issued_by, post_action};
 
 /// Has the member `alice`, and three organisations: `org-0` has no namesake, `org-1` has a member of its own name, and
 /// a member of `org-1` is named `org-2`.
@@ -59,11 +60,7 @@ fn any_owner() -> impl Strategy<Value = Owner> {
 }
 
 fn euro() -> AssetDefinition {
-    AssetDefinition {
-        issuer: account("mint"),
-        decimals: 2.try_into().unwrap(),
-        cap: None,
-    }
+    issued_by(account("mint"))
 }
 
 fn words(operations: &[Operation]) -> String {
@@ -122,15 +119,7 @@ fn any_name_that_could_imitate_other_words_is_quoted_and_escaped() {
         from: payer,
         ..payment(text, text, 1)
     };
-    let post = instruct(
-        member(text),
-        text,
-        text,
-        AssetAction::Post {
-            hold: name(text),
-            payment,
-        },
-    );
+    let post = instruct(member(text), text, text, post_action(text, payment));
     let guards = asset::guards(&namespace("cash"), &name(text), &definition).unwrap();
     assert_eq!(
         words(&[&[post], &guards[..]].concat()).replace(r"a\u{a}\u{1b}[2J\u{202e}", "X"),

@@ -10,8 +10,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quipu_crypto::id::Height;
-use quipu_ledger::operation::Namespace;
-use quipu_ledger::proof::StateQuery;
 use quipu_ledger::prover::AssembledProof;
 use quipu_ledger::store::schema::{self, Family, meta};
 use quipu_ledger::store::{Executor, Store};
@@ -24,6 +22,7 @@ use super::disk::{self, Cut, Disk, Image, Moment};
 use super::trace::{self, Event};
 use super::{images, runs};
 use crate::fixture::raw::RETIRED;
+use crate::generated::names::prefix_query;
 
 /// This node was killed, so its last blocks are executed after the migration.
 #[test]
@@ -173,11 +172,7 @@ fn restart(dir: &Path) -> Contents {
     let store = Store::open(dir).unwrap();
     execute_log(&store, Executor::open(&store).unwrap());
     let proofs = [None, Some(Height(store.tip().height.get() / 2))].map(|at| {
-        let query = StateQuery::Prefix {
-            namespace: Namespace::new("default").unwrap(),
-            prefix: Vec::new(),
-            after: None,
-        };
+        let query = prefix_query("default", b"");
         let proof = store.prove_state(query, at, None, 1000).unwrap();
         assert!(matches!(proof, AssembledProof::Proof(_)), "{proof:?}");
         proof

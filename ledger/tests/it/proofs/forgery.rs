@@ -7,6 +7,7 @@ use quipu_ledger::state::StateKey;
 use super::chain::*;
 use super::fixture::*;
 use super::{asked, namespace};
+use crate::generated::names::prefix_query;
 
 /// Some keys, of which one was written twice and one deleted, under a certificate.
 fn filled() -> Chain {
@@ -37,11 +38,7 @@ fn judged(chain: &Chain, proof: &StateProof) -> Result<(), StateProofError> {
 fn no_byte_of_a_state_proof_can_be_changed() {
     let chain = filled();
     let early = quipu_crypto::id::Height(2);
-    let all = StateQuery::Prefix {
-        namespace: namespace("default"),
-        prefix: Vec::new(),
-        after: None,
-    };
+    let all = prefix_query("default", b"");
     let questions = [
         (asked("default", b"c"), None),
         (asked("default", b"b"), None),
@@ -139,11 +136,7 @@ fn a_key_that_is_there_is_not_proven_absent() {
 #[test]
 fn no_key_is_left_out_of_a_list() {
     let chain = filled();
-    let all = StateQuery::Prefix {
-        namespace: namespace("default"),
-        prefix: Vec::new(),
-        after: None,
-    };
+    let all = prefix_query("default", b"");
     let whole = chain.prove(all, None, 10);
     assert_eq!(chain.proven(&whole).entries.len(), 3);
     for left_out in 0..whole.shown.len() {

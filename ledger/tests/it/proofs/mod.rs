@@ -1,6 +1,6 @@
 //! State proofs: at every height, exactly the contents of a reference map can be proven.
 
-use crate::chain;
+use crate::{chain, fixture};
 mod forgery;
 use std::collections::BTreeMap;
 
@@ -8,20 +8,16 @@ use chain::*;
 use fixture::*;
 use proptest::prelude::*;
 use quipu_crypto::id::Height;
-use quipu_ledger::operation::{Namespace, Operation, Version};
+use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::proof::{StateProof, StateQuery, VerifiedState};
 use quipu_ledger::prover::{AssembledProof, HistoricalPage};
 use quipu_ledger::receipt::VerifyPolicy;
 use quipu_ledger::state::StateKey;
 
-use crate::fixture;
+use crate::generated::names::namespace;
 
 /// What keys hold, by namespace and key.
 type State = BTreeMap<(String, Vec<u8>), (Version, Vec<u8>)>;
-
-pub(crate) fn namespace(name: &str) -> Namespace {
-    Namespace::new(name).unwrap()
-}
 
 pub(crate) fn asked(name: &str, key: &[u8]) -> StateQuery {
     StateQuery::Key(StateKey::new(&namespace(name), key))

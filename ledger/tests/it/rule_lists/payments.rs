@@ -16,19 +16,14 @@ use crate::fixture::put;
 use crate::generated::chain::instruct;
 use crate::generated::level_4::*;
 use crate::generated::names::*;
+use crate::generated::names::{hold_action, post_action, void_action};
 
 fn hold(units: u128) -> AssetAction {
-    AssetAction::Hold {
-        payment: payment("alice", "bob", units),
-        deadline: TimeMs(u64::MAX),
-    }
+    hold_action(payment("alice", "bob", units), TimeMs(u64::MAX))
 }
 
 fn post(units: u128) -> AssetAction {
-    AssetAction::Post {
-        hold: name("held"),
-        payment: payment("alice", "bob", units),
-    }
+    post_action("held", payment("alice", "bob", units))
 }
 
 /// A ledger on which Alice holds 20 for Bob, under the id `held`.
@@ -141,11 +136,7 @@ fn a_prefix_matches_the_id_and_no_rule_stops_a_void_a_freeze_or_an_order() {
         ..rule("never", "false")
     };
     assert_eq!(ledger.approve(set_rules("cash", [never])), PASS);
-    let void = AssetAction::Void {
-        hold: name("held"),
-        from: account("alice"),
-        to: account("bob"),
-    };
+    let void = void_action("held", account("alice"), account("bob"));
     let block = [
         ("x/1", nominate("bob")),
         ("1x/", nominate("bob")),

@@ -51,7 +51,7 @@ fn assert_continues<T: PartialEq + std::fmt::Debug, C>(
 fn histories_scans_and_proofs_from_a_slow_archive_end_early_and_continue() {
     let dir = tempfile::tempdir().unwrap();
     let filled = fill_to(dir.path(), LAST, LAST);
-    let store = Store::open_with(dir.path(), &small()).unwrap();
+    let store = Store::open_with(dir.path(), &small_store()).unwrap();
     certify(&store, &filled, LAST);
     let at = Height(30);
     assert!(store.prune(LAST).unwrap() > at);

@@ -6,7 +6,6 @@ use quipu_ledger::codec;
 use quipu_ledger::limits::{BLOCK_BATCH_BYTES, MAX_CHUNK_BYTES, MAX_MEMBERS};
 use quipu_ledger::membership::Member;
 use quipu_ledger::operation::{Namespace, Version};
-use quipu_ledger::proof::StateQuery;
 use quipu_ledger::snapshot::{CertifiedTip, Chunk};
 use quipu_ledger::state::{StateKey, StoredValue};
 use quipu_ledger::store::StoreError;
@@ -14,6 +13,7 @@ use quipu_ledger::store::schema::{encode_state_value, height_key, meta};
 
 use super::chain::{Chain, by, with_newcomer};
 use super::*;
+use crate::generated::names::prefix_query;
 
 #[test]
 fn a_new_node_has_the_state_at_once_and_the_rest_of_the_chain_in_the_end() {
@@ -61,11 +61,7 @@ fn a_new_node_has_the_state_at_once_and_the_rest_of_the_chain_in_the_end() {
 fn a_new_node_tells_the_past_as_it_was_or_says_that_it_does_not_know() {
     let newcomer = Newcomer::new();
     let store = newcomer.join();
-    let question = StateQuery::Prefix {
-        namespace: Namespace::new("default").unwrap(),
-        prefix: Vec::new(),
-        after: None,
-    };
+    let question = prefix_query("default", b"");
     let read = |store: &Store, height| store.scan_at(&question, Height(height), 1000, usize::MAX);
     let mut unknown = 0;
     for height in 1..=LAST.get() {
@@ -95,7 +91,7 @@ fn after_every_interruption_it_goes_on_with_what_is_there() {
     }
     assert!(asked.len() > 10, "{asked:?}");
     // Put together, and interrupted before it takes the place of the old store.
-    let RestoreOutcome::Whole(whole) = arrival.assemble(&own, &small(), ExecutionPool::none()).unwrap() else {
+    let RestoreOutcome::Whole(whole) = arrival.assemble(&own, &small_store(), ExecutionPool::none()).unwrap() else {
         panic!("the snapshot of honest peers is rejected")
     };
     let arrival = newcomer.killed(whole, &own);
@@ -244,7 +240,7 @@ fn what_arrived_for_a_node_before_it_was_made_anew_is_not_gone_on_with() {
     assert_eq!(arrival.tip(), arrived);
     drop(arrival);
     let (genesis, place) = (&source().filled.genesis, newcomer.dir.path().join("anew"));
-    let anew = Store::create_with(&place, own.network(), genesis, Incarnation([8; 16]), &small()).unwrap();
+    let anew = Store::create_with(&place, own.network(), genesis, Incarnation([8; 16]), &small_store()).unwrap();
     assert_eq!(newcomer.arrival(&anew).tip(), anew.tip());
 }
 
@@ -252,7 +248,7 @@ fn what_arrived_for_a_node_before_it_was_made_anew_is_not_gone_on_with() {
 fn laggard(executed: u64) -> (TempDir, Store, Filled) {
     let dir = tempfile::tempdir().unwrap();
     let filled = fill_to(dir.path(), Height(executed), Height(100));
-    let store = Store::open_with(dir.path(), &small()).unwrap();
+    let store = Store::open_with(dir.path(), &small_store()).unwrap();
     (dir, store, filled)
 }
 

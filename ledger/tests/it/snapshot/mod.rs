@@ -1,10 +1,9 @@
 //! State sync of a store from honest and Byzantine peers, with interruptions.
 
 mod archived;
-use crate::chain;
+use crate::{chain, fixture};
 mod byzantine;
 mod joining;
-use crate::fixture;
 mod pruning;
 
 use std::path::{Path, PathBuf};
@@ -20,7 +19,7 @@ use quipu_ledger::snapshot::{
     Backfill, InvalidSyncData, NextFetch, RestoreOutcome, SnapshotDownload, StateSnapshot, StateSyncError,
 };
 use quipu_ledger::store::schema::{Family, VoteRecord};
-use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreOptions};
+use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store};
 use quipu_ledger::sync::{BackfillBlock, HeaderBatch, SignedManifest};
 use quipu_ledger::verify::{self, VerifyOptions};
 use tempfile::TempDir;
@@ -35,20 +34,12 @@ struct Source {
     filled: Filled,
 }
 
-fn small() -> StoreOptions {
-    StoreOptions {
-        block_cache: 1 << 20,
-        write_buffers: 4 << 20,
-        ..StoreOptions::default()
-    }
-}
-
 fn source() -> &'static Source {
     static SOURCE: OnceLock<Source> = OnceLock::new();
     SOURCE.get_or_init(|| {
         let dir = tempfile::tempdir().unwrap();
         let filled = fill_to(dir.path(), LAST, LAST);
-        let store = Store::open_with(dir.path(), &small()).unwrap();
+        let store = Store::open_with(dir.path(), &small_store()).unwrap();
         for height in [40, 41, 90, 150, LAST.get()] {
             certify(&store, &filled, Height(height));
         }
@@ -109,7 +100,7 @@ impl Newcomer {
             genesis.header().network,
             genesis,
             Incarnation([9; 16]),
-            &small(),
+            &small_store(),
         );
         let vote = VoteRecord {
             term: Term(2),
@@ -126,11 +117,11 @@ impl Newcomer {
     }
 
     fn store(&self) -> Store {
-        Store::open_with(&self.data(), &small()).unwrap()
+        Store::open_with(&self.data(), &small_store()).unwrap()
     }
 
     fn arrival(&self, own: &Store) -> SnapshotDownload {
-        SnapshotDownload::open(&self.dir.path().join("arrival"), own, &small()).unwrap()
+        SnapshotDownload::open(&self.dir.path().join("arrival"), own, &small_store()).unwrap()
     }
 
     /// What a killed process leaves, and the next one finds: its files as they are while it runs.
@@ -153,7 +144,7 @@ impl Newcomer {
         loop {
             let wanted = arrival.wanted().unwrap();
             if wanted == NextFetch::Nothing {
-                return match arrival.assemble(own, &small(), ExecutionPool::none()).unwrap() {
+                return match arrival.assemble(own, &small_store(), ExecutionPool::none()).unwrap() {
                     RestoreOutcome::Whole(arrival) => Ok(arrival),
                     RestoreOutcome::Deceived(arrival, signed, deceit) => {
                         assert_eq!(signed.signer, peer.key().public(), "it is the signer's word");

@@ -19,7 +19,7 @@ fn of_a_node_that_prunes_all_it_may_another_one_is_made_also_after_a_long_silenc
     for (last, silence) in [(208, false), (198, false), (188, false), (208, true)] {
         let (dir, last) = (tempfile::tempdir().unwrap(), Height(last));
         let filled = fill_to(dir.path(), last, last);
-        let store = Store::open_with(dir.path(), &small()).unwrap();
+        let store = Store::open_with(dir.path(), &small_store()).unwrap();
         certify(&store, &filled, last);
         if silence {
             // Somebody was elected a day after the last transaction.
@@ -49,7 +49,7 @@ fn of_a_node_that_prunes_all_it_may_another_one_is_made_also_after_a_long_silenc
 fn what_belongs_to_an_image_is_not_pruned_while_it_is_offered() {
     let dir = tempfile::tempdir().unwrap();
     let filled = fill_to(dir.path(), Height(150), LAST);
-    let store = Store::open_with(dir.path(), &small()).unwrap();
+    let store = Store::open_with(dir.path(), &small_store()).unwrap();
     let image = StateSnapshot::take(&store).unwrap().unwrap();
     let mut executor = Executor::open(&store).unwrap();
     for block in &filled.blocks[151..] {
@@ -65,7 +65,7 @@ fn what_belongs_to_an_image_is_not_pruned_while_it_is_offered() {
 fn pruning_takes_old_transactions_and_leaves_the_rest_as_it_was() {
     let dir = tempfile::tempdir().unwrap();
     let filled = fill_to(dir.path(), LAST, LAST);
-    let store = Store::open_with(dir.path(), &small()).unwrap();
+    let store = Store::open_with(dir.path(), &small_store()).unwrap();
     certify(&store, &filled, LAST);
     assert_eq!(store.prune(Height(30)).unwrap(), Height(30));
     // Whatever is asked for, what may still be remembered stays.
@@ -88,7 +88,7 @@ fn pruning_takes_old_transactions_and_leaves_the_rest_as_it_was() {
     );
 
     // Of such a node another one can still be made.
-    let store = Store::open_with(dir.path(), &small()).unwrap();
+    let store = Store::open_with(dir.path(), &small_store()).unwrap();
     assert_eq!(store.pruned(), from);
     assert!(store.backfill_blocks(Height(1), LAST, usize::MAX).unwrap().len() > 100);
     assert_eq!(

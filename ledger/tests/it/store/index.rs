@@ -6,8 +6,7 @@ use std::path::Path;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{Block, ExecutionCommitment};
-use quipu_ledger::operation::Namespace;
-use quipu_ledger::proof::{StateProof, StateQuery};
+use quipu_ledger::proof::StateProof;
 use quipu_ledger::prover::AssembledProof;
 use quipu_ledger::receipt::VerifyPolicy;
 use quipu_ledger::store::{Executor, LogChange, Store};
@@ -17,6 +16,7 @@ use super::{append, create, open};
 use crate::chain::{Chain, by};
 use crate::fixture::raw::copy_of;
 use crate::fixture::{delete, put};
+use crate::generated::names::prefix_query;
 
 const CACHE: &str = "journal.cache";
 const CHECKPOINT: &str = "journal.index";
@@ -74,11 +74,7 @@ fn history(value: &str, count: usize, keys: usize) -> (Block, Vec<Round>) {
 }
 
 fn prove(store: &Store, at: Option<Height>) -> StateProof {
-    let query = StateQuery::Prefix {
-        namespace: Namespace::new("default").unwrap(),
-        prefix: Vec::new(),
-        after: None,
-    };
+    let query = prefix_query("default", b"");
     match store.prove_state(query, at, None, 200).unwrap() {
         AssembledProof::Proof(proof) => *proof,
         other => panic!("{other:?}"),

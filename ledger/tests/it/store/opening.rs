@@ -9,9 +9,9 @@ use std::time::SystemTime;
 use quipu_crypto::id::{Incarnation, NetworkId};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{Executor, LogChange, OpenError, Store, StoreError};
 
+use super::damage::raw;
 use super::{append, create, open};
 use crate::fixture::put;
 use crate::fixture::raw::copy_of;
@@ -43,11 +43,6 @@ fn listing(dir: &Path) -> BTreeMap<String, (u64, SystemTime, Vec<u8>)> {
             (name, (about.len(), about.modified().unwrap(), content))
         })
         .collect()
-}
-
-fn raw(dir: &Path) -> rocksdb::DB {
-    let settings = rocksdb::Options::default();
-    rocksdb::DB::open_cf(&settings, dir, Family::ALL.map(Family::name)).unwrap()
 }
 
 #[test]

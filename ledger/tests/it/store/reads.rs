@@ -2,16 +2,13 @@
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TransactionId};
-use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::operation::Operation;
 use quipu_ledger::store::{Executor, Store};
 
 use super::{append, create};
 use crate::fixture::{delete, put};
+use crate::generated::names::namespace;
 use crate::model::{self, BlockPlan, TransactionPlan};
-
-fn namespace(name: &str) -> Namespace {
-    Namespace::new(name).unwrap()
-}
 
 /// A store that has executed one block of one transaction for each list of operations. Member 1 may write everywhere.
 fn executed(dir: &std::path::Path, blocks: Vec<Vec<Operation>>) -> Store {

@@ -14,6 +14,8 @@ use quipu_ledger::store::schema::{
     HeaderRecord, HistoryRecord, PeerWatermarkRecord, ResultsRecord, SignedRecord, VoteRecord,
 };
 
+use crate::generated::names::version_at;
+
 /// What each decoder makes of `bytes`, encoded again: must be nothing or `bytes`.
 fn again(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
     vec![
@@ -58,10 +60,7 @@ fn hash() -> impl Strategy<Value = Hash> {
 }
 
 fn version() -> impl Strategy<Value = Version> {
-    (any::<u64>(), any::<u32>()).prop_map(|(height, position)| Version {
-        height: Height(height),
-        position,
-    })
+    (any::<u64>(), any::<u32>()).prop_map(|(height, position)| version_at(height, position))
 }
 
 fn state_key() -> impl Strategy<Value = StateKey> {

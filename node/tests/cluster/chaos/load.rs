@@ -15,8 +15,9 @@ use quipu_consensus::input::Entropy;
 use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{NetworkId, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::SecretKey;
+use quipu_fixtures::fixture;
 use quipu_ledger::operation::{Condition, Namespace, Operation, Version};
-use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
+use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
 use tokio::task::JoinHandle;
 
@@ -171,11 +172,7 @@ impl Worker {
                 }
                 65..68 => {
                     let key = self.register();
-                    self.submit(vec![Operation::Delete {
-                        namespace: namespace(),
-                        key: key.into(),
-                    }])
-                    .await;
+                    self.submit(vec![fixture::delete("default", &key)]).await;
                 }
                 68..85 => {
                     let key = self.register();
@@ -268,16 +265,7 @@ impl Worker {
         // The outcome of a lost transaction is certain only after its expiry, which the end of a run waits for.
         let expires_at = clock::wall().plus(quipu_testkit::by_tier(8_000, 20_000));
         let key = &self.shared.key;
-        let body = TransactionBody {
-            version: 1,
-            network: self.shared.network,
-            sender: key.public(),
-            nonce: quipu_crypto::random::bytes().unwrap(),
-            expires_at,
-            operations,
-            memo: Vec::new(),
-        };
-        let transaction = SignedTransaction::sign(body, key).unwrap();
+        let transaction = fixture::signed_by(key, self.shared.network, expires_at, operations);
         let id = transaction.id();
         let begin = self.shared.now();
         let twice = self.random.chance(TWICE_PERMILLE);
@@ -466,17 +454,9 @@ fn namespace() -> Namespace {
 }
 
 fn put(key: &str, value: &str) -> Operation {
-    Operation::Put {
-        namespace: namespace(),
-        key: key.into(),
-        value: value.into(),
-    }
+    fixture::put("default", key, value)
 }
 
 fn require(key: &str, condition: Condition) -> Operation {
-    Operation::Require {
-        namespace: namespace(),
-        key: key.into(),
-        condition,
-    }
+    fixture::require("default", key, condition)
 }

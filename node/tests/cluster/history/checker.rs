@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use quipu_crypto::id::{Height, TransactionId};
+use quipu_fixtures::generated::names::{require_bytes, version_at};
 use quipu_ledger::operation::{Condition, Operation, Version};
 use quipu_ledger::result::{Outcome, Reason};
 
@@ -241,7 +242,6 @@ fn order(places: &Places, history: &[Recorded], found: &mut Vec<Violation>) {
 
 mod tests {
     use quipu_crypto::hash::Hash;
-    use quipu_ledger::operation::Namespace;
 
     use super::*;
 
@@ -250,26 +250,15 @@ mod tests {
     }
 
     fn at(height: u64, position: u32) -> Version {
-        Version {
-            height: Height(height),
-            position,
-        }
+        version_at(height, position)
     }
 
     fn put(value: &str) -> Operation {
-        Operation::Put {
-            namespace: Namespace::new("default").unwrap(),
-            key: b"key".to_vec(),
-            value: value.into(),
-        }
+        quipu_fixtures::fixture::put("default", "key", value)
     }
 
     fn require(value: &str) -> Operation {
-        Operation::Require {
-            namespace: Namespace::new("default").unwrap(),
-            key: b"key".to_vec(),
-            condition: Condition::Value(value.into()),
-        }
+        require_bytes("default", b"key", Condition::Value(value.into()))
     }
 
     fn placed(number: u8, version: Version, operations: Vec<Operation>) -> Placed {

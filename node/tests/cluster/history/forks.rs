@@ -1,6 +1,7 @@
 //! Comparison of two nodes' chains: where they diverge, and which operations are there.
 
 use quipu_crypto::id::Height;
+use quipu_fixtures::generated::names::version_at;
 
 use super::{Act, Copy, Placed, Recorded};
 
@@ -51,7 +52,6 @@ mod tests {
     use quipu_crypto::hash::Hash;
     use quipu_crypto::id::TransactionId;
     use quipu_ledger::block::ExecutionCommitment;
-    use quipu_ledger::operation::Version;
     use quipu_ledger::result::Outcome;
 
     use super::*;
@@ -59,10 +59,7 @@ mod tests {
     /// A copy with a transaction in each block; `odd` of them has this state after it.
     fn copy(node: usize, transactions: &[u8], odd: Option<u64>) -> Copy {
         let placed = |(height, number): (u64, &u8)| Placed {
-            version: Version {
-                height: Height(height),
-                position: 0,
-            },
+            version: version_at(height, 0),
             id: TransactionId(Hash::from_bytes([*number; 32])),
             operations: Vec::new(),
             expired: false,

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use quipu_crypto::id::{Height, Slot, TransactionId};
+use quipu_fixtures::generated::names::version_at;
 use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::result::Outcome;
@@ -100,10 +101,7 @@ pub(crate) fn copy(node: usize, data: &Path) -> Copy {
         executed.insert(height, results.executed);
         for (position, (transaction, outcome)) in block.transactions().iter().zip(results.outcomes).enumerate() {
             placed.push(Placed {
-                version: Version {
-                    height: Height(height),
-                    position: position.try_into().unwrap(),
-                },
+                version: version_at(height, position.try_into().unwrap()),
                 id: transaction.id(),
                 operations: transaction.body().operations.clone(),
                 expired: block.header().time >= transaction.body().expires_at,

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::Served;
 use super::bank::{Bank, pay, row, rows, text};
-use crate::governed::{WAIT, account, instruct, name, namespace};
+use crate::governed::{WAIT, account, instruct, name, namespace, put};
 use crate::operations::wait_for;
 
 const URL: &str = "https://other.example:7400";
@@ -96,14 +96,6 @@ impl Site {
             row(&transaction["step"], "kind decision refusal")
         };
         history["entries"].as_array().unwrap().iter().map(describe).collect()
-    }
-}
-
-fn put(space: &str, key: impl Into<Vec<u8>>, value: &str) -> Operation {
-    Operation::Put {
-        namespace: namespace(space),
-        key: key.into(),
-        value: value.into(),
     }
 }
 

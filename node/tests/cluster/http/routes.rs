@@ -9,6 +9,7 @@ use quipu_testkit::http::{self, Response, get};
 use serde_json::{Value, json};
 
 use super::Served;
+use super::bank::text;
 
 const BYTES: [(&str, &str); 1] = [("Content-Type", "application/octet-stream")];
 const RAW: [(&str, &str); 1] = [("Accept", "application/octet-stream")];
@@ -18,10 +19,6 @@ fn raw(served: &Served, path: &str) -> Response {
     assert_eq!(said.status, 200, "{path}: {}", said.text());
     assert_eq!(said.header("content-type"), Some("application/octet-stream"));
     said
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("{value} is no string"))
 }
 
 #[test]

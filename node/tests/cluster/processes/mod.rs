@@ -15,10 +15,10 @@ use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::{Height, NetworkId, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
+use quipu_fixtures::fixture;
 use quipu_genesis::{Genesis, NodeFile, ceremony, development};
 use quipu_ledger::block::Block;
 use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, REPLAY_PURGE_STEP_MS};
-use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::config::node_dir;
 use quipu_node::config::node_dir::InitOptions;
@@ -476,17 +476,9 @@ pub(crate) fn put(key: &SecretKey, network: NetworkId, name: &str, value: &str) 
 
 /// A put that expires in a minute.
 pub(crate) fn body(key: &SecretKey, network: NetworkId, name: &str, value: &str) -> TransactionBody {
+    let operations = vec![fixture::put("default", name, value)];
     TransactionBody {
-        version: 1,
-        network,
-        sender: key.public(),
         nonce: quipu_crypto::random::bytes().unwrap(),
-        expires_at: TimeMs(clock::wall().get() + 60_000),
-        operations: vec![Operation::Put {
-            namespace: Namespace::new("default").unwrap(),
-            key: name.into(),
-            value: value.into(),
-        }],
-        memo: Vec::new(),
+        ..fixture::body_of(key, network, TimeMs(clock::wall().get() + 60_000), operations)
     }
 }

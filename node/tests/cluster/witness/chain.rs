@@ -7,14 +7,15 @@ use std::sync::LazyLock;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
+use quipu_fixtures::fixture::{change_request, commit_statement, recovery_request, vote_statement};
 use quipu_genesis::{ceremony, development};
 use quipu_ledger::block::{Block, Body, Items};
-use quipu_ledger::certificate::{Certificate, CommitStatement};
+use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{ChangeRequest, Membership, MembershipRecord, Node, SignedRequest};
 use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, SignedRecovery};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::sync::{HeaderBatch, HeaderLink};
-use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
+use quipu_ledger::vote::SignatureEntry;
 
 pub(super) const ADMINISTRATOR: u8 = 201;
 
@@ -102,14 +103,7 @@ impl Chain {
     /// Opens the next term.
     pub(super) fn elect(self) -> Self {
         let term = self.tip.id().term.next();
-        let vote = |voter| VoteStatement {
-            network: self.tip.network(),
-            engine: EngineId::Raft,
-            term,
-            candidate: self.leader().slot,
-            voter,
-            last: self.tip.id(),
-        };
+        let vote = |voter| vote_statement(&self.tip, term, self.leader().slot, voter);
         let votes = sign(self.tip.membership(), |voter| vote(voter).hash());
         self.push(term, Items::Votes(votes), None)
     }
@@ -119,12 +113,8 @@ impl Chain {
         let mut membership = Membership::clone(self.tip.membership());
         edit(&mut membership);
         let request = ChangeRequest {
-            network: self.tip.network(),
             nonce: Default::default(),
-            expires_at: TimeMs::MAX,
-            expected_height: self.tip.membership_height(),
-            expected_hash: self.tip.membership_hash(),
-            membership,
+            ..change_request(&self.tip, TimeMs::MAX, membership)
         };
         let approvals = vec![(development::ORGANISATION.into(), key(approver).sign(&request.hash()))];
         let (record, joint) = (
@@ -144,14 +134,8 @@ impl Chain {
     /// Appends a forced recovery, and the survivor's opening block.
     pub(super) fn recover(self) -> Self {
         let request = RecoveryRequest {
-            network: self.tip.network(),
-            expires_at: TimeMs::MAX,
-            tip: self.tip.id(),
             certified: Height(1),
-            expected_height: self.tip.membership_height(),
-            expected_hash: self.tip.membership_hash(),
-            survivor: self.leader().slot,
-            learners: Vec::new(),
+            ..recovery_request(&self.tip, TimeMs::MAX, self.leader().slot)
         };
         let approvals = vec![(
             development::ORGANISATION.into(),
@@ -169,14 +153,7 @@ impl Chain {
     /// A batch whose certificate is signed by the voters of the membership block at `voters`.
     pub(super) fn batch_certified_under(&self, voters: u64, heights: RangeInclusive<u64>) -> HeaderBatch {
         let last = self.blocks[*heights.end() as usize].header();
-        let statement = CommitStatement {
-            network: last.network,
-            engine: EngineId::Raft,
-            view: last.term,
-            height: last.height,
-            hash: last.hash(),
-            membership: last.membership,
-        };
+        let statement = commit_statement(last, last.term);
         let links = heights
             .map(|height| &self.blocks[height as usize])
             .map(|block| HeaderLink {

@@ -7,6 +7,7 @@ use quipu_consensus::block::Block as _;
 use quipu_consensus::message::{Append, Message};
 use quipu_crypto::id::{BlockId, Height, Term};
 use quipu_crypto::key::SecretKey;
+use quipu_fixtures::fixture::transactions_of;
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::certificate::{self, Certificate};
 use quipu_ledger::evidence::{HaltProof, VerifiedLocalClaim};
@@ -275,10 +276,7 @@ fn a_node_stops_where_a_majority_has_signed_against_what_it_has_committed_and_no
     );
     let parent = chain_to(&cluster, honest, height.previous().unwrap());
     let fork = |certified: &dyn Fn(&ChainTip) -> Certificate| {
-        let body = Body {
-            items: Items::Transactions(Vec::new()),
-            certificate: None,
-        };
+        let body = transactions_of(Vec::new());
         let header = parent.header();
         let header = parent.next(header.term, header.time, header.proposer, header.executed, &body);
         let false_one = rules::seal(header, body, &keys[0]).unwrap();
@@ -387,10 +385,7 @@ fn a_leader_that_was_cut_off_gives_up_its_blocks_for_certified_ones_and_goes_on(
 
 /// An empty block whose header says that its parent is executed.
 fn naming_result(parent: &ChainTip, leader: &SecretKey) -> ChainBlock {
-    let body = Body {
-        items: Items::Transactions(Vec::new()),
-        certificate: None,
-    };
+    let body = transactions_of(Vec::new());
     let below = parent.header();
     let mut header = parent.next(below.term, below.time, below.proposer, below.executed, &body);
     header.executed.height = below.height;

@@ -17,6 +17,8 @@ use quipu_consensus::output::LogOperation;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
+use quipu_fixtures::fixture;
+use quipu_fixtures::fixture::votes_of;
 use quipu_genesis::Genesis;
 use quipu_ledger::block::{Block, Body, ExecutionCommitment, Header, Items};
 use quipu_ledger::codec;
@@ -51,11 +53,7 @@ pub(crate) use self::paxos::Engines;
 use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
 pub(crate) fn put_operation(key: &str, value: &str) -> Operation {
-    Operation::Put {
-        namespace: Namespace::new("default").unwrap(),
-        key: key.into(),
-        value: value.into(),
-    }
+    fixture::put("default", key, value)
 }
 
 struct Seeded(u64);
@@ -354,10 +352,7 @@ impl Cluster {
         let genesis = ChainTip::genesis(&self.genesis.block()).unwrap();
         let slot = self.slot(node);
         for n in 0..=CACHED_BLOCKS as u64 {
-            let body = Body {
-                items: Items::Votes(Vec::new()),
-                certificate: None,
-            };
+            let body = votes_of(Vec::new());
             let header = genesis.next(
                 Term(1),
                 TimeMs(BEGIN_MS + n),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quipu_archive::{Archive, ArchiveWriter, Location, SegmentLength};
 use quipu_crypto::id::{Height, Incarnation};
-use quipu_ledger::asset::{AssetAction, AssetDefinition};
+use quipu_ledger::asset::AssetAction;
 use quipu_ledger::membership::Grant;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::result::{Outcome, Reason};
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::fixture::{put, require};
 use crate::generated::chain::{ExportedChain, grant, instruct};
-use crate::generated::names::{ALICE, BOB, CAROL, account, member, payment};
+use crate::generated::names::{ALICE, BOB, CAROL, account, issued_by, member, payment};
 use crate::generated::traffic::Traffic;
 use crate::run::quipu_json;
 
@@ -176,11 +176,7 @@ pub(crate) fn story(format: u8, twist: impl FnOnce(&mut ExportedChain)) -> Expor
     chain.add_policies();
     let mut traffic = Traffic::new(31);
     (chain.certificate_lag, traffic.is_upgraded) = (Some(1), true);
-    let pound = AssetDefinition {
-        issuer: account("alice"),
-        decimals: 2.try_into().unwrap(),
-        cap: None,
-    };
+    let pound = issued_by(account("alice"));
     let outcomes = chain.send([
         (
             ALICE,

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use quipu_client::protocol::{Entry, ExtendedRequestBody, ExtendedResponseBody, Rejection, RequestBody, ResponseBody};
 use quipu_client::{Client, ClientSettings, Endpoint};
-use quipu_crypto::id::{Height, NetworkId, TransactionId};
+use quipu_crypto::id::{NetworkId, TransactionId};
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_ledger::codec;
 use quipu_ledger::intent::{DECISION_PREFIX, Decision, DecisionRecord, IntentStatus, STATUS_PREFIX, StatusRecord};
-use quipu_ledger::operation::{Operation, Version};
+use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::{Detail, Name};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::SignedTransaction;
@@ -22,6 +22,7 @@ use quipu_testkit::Process;
 
 use super::TIMEOUT;
 use crate::false_node::{self, Request, Respond};
+use crate::generated::names::version_at;
 use crate::run::daemon::{free_address, node_command};
 
 /// What the gateway says about the first transaction, which it has the node apply.
@@ -152,10 +153,7 @@ impl Gateway {
                 home: self.network,
             })
         };
-        let version = Version {
-            height: Height(1),
-            position: 0,
-        };
+        let version = version_at(1, 0);
         Some(Entry {
             key: key.to_vec(),
             value,

@@ -15,9 +15,10 @@ use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use quipu_ledger::transaction::SignedTransaction;
 use quipu_testkit::Process;
 
+use crate::fixture::signed_by;
 use crate::gateway::two_shards;
 use crate::load::{connect, put};
 use crate::run::network::Network;
@@ -179,16 +180,12 @@ async fn overtaken_import(network: Network, nodes: &[&str]) -> Deceived {
         Some(shards) => shards.split(&plain).unwrap().remove(0),
         None => (test.ledger.network(), plain),
     };
-    let deletion = TransactionBody {
-        version: TRANSACTION_VERSION,
+    test.script.lock().unwrap().overtaking = Some(signed_by(
+        &test.ledger.key,
         network,
-        sender: test.ledger.key.public(),
-        nonce: [1; 16],
-        expires_at: quipu_node::clock::wall().plus(120_000),
+        quipu_node::clock::wall().plus(120_000),
         operations,
-        memo: Vec::new(),
-    };
-    test.script.lock().unwrap().overtaking = Some(SignedTransaction::sign(deletion, &test.ledger.key).unwrap());
+    ));
     test.network.ok(SAVED_IMPORT);
     assert_eq!(test.submitted().len(), 2);
     test

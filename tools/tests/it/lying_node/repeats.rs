@@ -7,20 +7,18 @@ use quipu_ledger::block::{Block, Header};
 use quipu_node::clock::wall;
 
 use super::*;
+use crate::fixture::body_of;
 use crate::gateway::once::{bank, payment, puts, start, versions};
 use crate::run::daemon;
 
 impl Deceived {
     fn sign(&self, expires_at: TimeMs) -> SignedTransaction {
-        let body = TransactionBody {
-            version: TRANSACTION_VERSION,
-            network: self.ledger.network(),
-            sender: self.ledger.key.public(),
-            nonce: [1; 16],
+        let body = body_of(
+            &self.ledger.key,
+            self.ledger.network(),
             expires_at,
-            operations: vec![put("default", "a")],
-            memo: Vec::new(),
-        };
+            vec![put("default", "a")],
+        );
         SignedTransaction::sign(body, &self.ledger.key).unwrap()
     }
 

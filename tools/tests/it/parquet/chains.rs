@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::duckdb::{DuckDb, select};
 use crate::generated::chain::{ExportedChain, grant, instruct};
-use crate::generated::names::{ALICE, BOB, CAROL, account, member, name, payment, put_bytes};
+use crate::generated::names::{ALICE, BOB, CAROL, account, hold_action, member, name, payment, put_bytes};
 use crate::generated::traffic::Traffic;
 use crate::run::text;
 
@@ -156,14 +156,7 @@ fn extreme_amounts_lookalike_instructions_and_renamed_accounts_leave_the_balance
     to_till.to = till.clone();
     outcomes.extend(chain.send([
         instruction(ALICE, "all", transfer("alice", "bob", max)),
-        instruction(
-            BOB,
-            "hold",
-            AssetAction::Hold {
-                payment: held,
-                deadline,
-            },
-        ),
+        instruction(BOB, "hold", hold_action(held, deadline)),
         (
             BOB,
             instruct(till.owner.clone(), "open", "EUR", AssetAction::Open(till)),

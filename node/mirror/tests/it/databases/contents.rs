@@ -16,7 +16,7 @@ use quipu_testkit::by_tier;
 use super::{NewTables, Tables, batch, binary, mirror, position};
 use crate::fixture::{delete, put};
 use crate::generated::chain::instruct;
-use crate::generated::names::{ALICE, BOB, CAROL, account, member, name, payment, put_bytes};
+use crate::generated::names::{ALICE, BOB, CAROL, account, hold_action, member, payment, post_action, put_bytes};
 
 pub fn check_all(new: NewTables<'_>) {
     random_payments_give_the_ledgers_balances(new);
@@ -125,14 +125,8 @@ fn the_largest_amounts_and_odd_names_are_exact(tables: &Tables<'_>) {
         decimals: 0.try_into().unwrap(),
         cap: None,
     };
-    let hold = AssetAction::Hold {
-        payment: payment("alice", "carol", MOST),
-        deadline: TimeMs(u64::MAX),
-    };
-    let post = AssetAction::Post {
-        hold: name("h\0'"),
-        payment: payment("alice", "carol", 10_000),
-    };
+    let hold = hold_action(payment("alice", "carol", MOST), TimeMs(u64::MAX));
+    let post = post_action("h\0'", payment("alice", "carol", 10_000));
     for (sender, owner, id, action) in [
         (CAROL, "carol", "1", AssetAction::Define(definition)),
         (ALICE, "alice", "2", AssetAction::Open(account("alice"))),

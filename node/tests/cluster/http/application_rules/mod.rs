@@ -9,8 +9,10 @@ mod writes;
 
 use quipu_client::{Applied, WriteError, Writer};
 use quipu_crypto::key::SecretKey;
+use quipu_fixtures::fixture::delete;
+use quipu_fixtures::generated::names::rights;
 use quipu_ledger::governance::{GovernanceAction, Level};
-use quipu_ledger::membership::{Grant, Member, NamespaceRights};
+use quipu_ledger::membership::{Grant, Member};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::rule_list::{NamedRule, RuleList, WriteKind};
 use quipu_node::api::http::operations_json;
@@ -18,7 +20,7 @@ use quipu_testkit::http::{self, Response};
 use serde_json::{Value, json};
 
 use super::bank::Bank;
-use crate::governed::{Governor, WAIT, namespace};
+use crate::governed::{Governor, WAIT, namespace, put};
 
 const MEMBERS: [(&str, &str); 4] = [
     ("ann", "shipper"),
@@ -35,11 +37,8 @@ fn key_of(member: &str) -> SecretKey {
 /// A rule for every write.
 fn rule(name: &str, check: &str) -> NamedRule {
     NamedRule {
-        name: name.to_owned(),
-        prefix: Vec::new(),
-        on: 7,
-        check: check.to_owned(),
         message: format!("Mind {name}."),
+        ..quipu_fixtures::linked::rule(name, check)
     }
 }
 
@@ -59,16 +58,6 @@ fn trade_rules() -> Vec<NamedRule> {
             }
         }),
     )
-}
-
-fn put(space: &str, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Operation {
-    let (namespace, key, value) = (namespace(space), key.into(), value.into());
-    Operation::Put { namespace, key, value }
-}
-
-fn delete(space: &str, key: &str) -> Operation {
-    let (namespace, key) = (namespace(space), key.into());
-    Operation::Delete { namespace, key }
 }
 
 fn shipment(id: &str, status: &str, order: &str) -> [Operation; 1] {
@@ -102,10 +91,7 @@ impl Governor {
             membership.members.sort_by_key(|member| member.key);
             membership
                 .namespaces
-                .extend(["orders", "trade"].map(|name| NamespaceRights {
-                    name: namespace(name),
-                    writers: vec![Grant::Everyone],
-                }));
+                .extend(["orders", "trade"].map(|name| rights(name, &[Grant::Everyone])));
         })
         .await;
         self.set_rules("trade", trade_rules()).await;

@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use quipu_client::protocol::{ResponseBody, TransactionStatus};
 use quipu_client::rules::MAX_ATTEMPTS;
 use quipu_client::{Applied, WriteError};
+use quipu_fixtures::fixture::require;
 use quipu_ledger::limits::MAX_OPERATIONS;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::Detail;
@@ -94,15 +95,7 @@ pub(super) async fn check_all(bank: &Bank) {
         "{endless:?}"
     );
 
-    let (namespace, key, condition) = (namespace("orders"), "o1".into(), Condition::Absent);
-    let own = [
-        one[0].clone(),
-        Operation::Require {
-            namespace,
-            key,
-            condition,
-        },
-    ];
+    let own = [one[0].clone(), require("orders", "o1", Condition::Absent)];
     let failed = write(governor, node, &own, Fault::None).await;
     assert!(
         matches!(failed, (Err(WriteError::Failed { reason: OUTDATED, .. }), 1)),
