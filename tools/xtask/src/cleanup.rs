@@ -86,9 +86,7 @@ mod tests {
     fn networks_are_stopped_and_the_folder_goes() {
         let script = tempfile::tempdir().unwrap();
         let quipu = script.path().join("quipu");
-        std::fs::write(&quipu, "#!/bin/sh\necho \"$*\" >>\"$QUIPU_NETWORK/../asked\"\n").unwrap();
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-        std::fs::set_permissions(&quipu, mode).unwrap();
+        crate::setup::write_script(&quipu, "#!/bin/sh\necho \"$*\" >>\"$QUIPU_NETWORK/../asked\"\n").unwrap();
         for keep in [true, false] {
             let guard = CleanupGuard::new("test", &quipu).unwrap();
             let (folder, asked) = (guard.folder().to_owned(), call_log(&guard));

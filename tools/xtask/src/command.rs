@@ -4,6 +4,7 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 
@@ -27,6 +28,13 @@ pub(crate) fn cargo(root: &Path, variables: &[(String, String)]) -> Command {
         }
     }
     command.envs(variables.iter().map(|(name, value)| (name, value)));
+    command
+}
+
+/// Returns a cargo command that builds and runs an example. The caller adds the example's arguments.
+pub(crate) fn example(root: &Path, variables: &[(String, String)], package: &str, name: &str) -> Command {
+    let mut command = cargo(root, variables);
+    command.args(["run", "--release", "--package", package, "--example", name, "--"]);
     command
 }
 
@@ -130,6 +138,24 @@ pub(crate) fn run_captured(command: &mut Command) -> anyhow::Result<(bool, Vec<S
     let mut lines = echo_lines(output);
     lines.extend(reader.join().unwrap_or_default());
     Ok((child.wait()?.success(), lines))
+}
+
+/// Calls `is_done` every `interval` until it returns true. Fails if it fails, or after `timeout`.
+pub(crate) fn wait_until(
+    what: &str,
+    timeout: Duration,
+    interval: Duration,
+    mut is_done: impl FnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<()> {
+    let started = Instant::now();
+    while !is_done()? {
+        ensure!(
+            started.elapsed() < timeout,
+            "timed out after {timeout:?} waiting until {what}"
+        );
+        std::thread::sleep(interval);
+    }
+    Ok(())
 }
 
 fn echo_lines(from: impl Read) -> Vec<String> {

@@ -172,7 +172,7 @@ fn kill_the_leader(runner: &Runner) -> anyhow::Result<String> {
         let leader = nodes(&status).find(|node| text(node, "/role").is_ok_and(|role| role == "leader"));
         let leader = leader.context("the network has no leader")?;
         let (name, pid) = (text(leader, "/name")?, leader.get("pid").and_then(Value::as_u64));
-        let was_running = import.is_running()?;
+        let was_running = import.is_running();
         if was_running {
             runner.kill(pid.context("the status has no process id for the leader")?)?;
         }

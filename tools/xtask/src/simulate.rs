@@ -94,41 +94,29 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         options.participant == Participant::Engine || !only_engine,
         "--ailing and --parted work only with --participant engine"
     );
-    let (package, example) = match options.participant {
-        Participant::Engine => ("quipu-consensus", "simulate"),
-        Participant::Replica => ("quipu-node", "simulate_replicas"),
-    };
-    // Only the replica needs RocksDB.
-    let environment = match options.participant {
-        Participant::Engine => setup::Environment::new(),
-        Participant::Replica => setup::prepare(root, setup::Purpose::Build, false)?,
-    };
-    let mut cargo = command::cargo(root, &environment);
-    cargo.args(["run", "--release", "--package", package, "--example", example, "--"]);
-    cargo.args(["--engine", engine]);
-    let mut number = |name: &str, value: Option<u64>| {
-        if let Some(value) = value {
-            cargo.args([name, &value.to_string()]);
+    let mut cargo = match options.participant {
+        Participant::Engine => command::example(root, &[], "quipu-consensus", "simulate"),
+        Participant::Replica => {
+            // Only the replica needs RocksDB.
+            let environment = setup::prepare(root, setup::Purpose::Build, false)?;
+            command::example(root, &environment, "quipu-node", "simulate_replicas")
         }
     };
-    number("--first-seed", Some(options.first_seed));
-    number("--seconds", Some(options.seconds.unwrap_or(60)));
-    number("--frail-disks", Some(options.frail_disks));
-    number("--changes", Some(options.changes));
-    number("--ailing", Some(options.ailing));
-    number("--parted", Some(options.parted));
-    number("--topologies", options.topologies);
-    number("--seeds", options.seeds);
-    number("--minutes", options.minutes);
-    number("--trace", options.trace);
-    number("--lines", Some(options.lines));
+    cargo.args(["--engine", engine]);
+    let numbers = [
+        ("--seconds", Some(options.seconds.unwrap_or(60))),
+        ("--frail-disks", Some(options.frail_disks)),
+        ("--changes", Some(options.changes)),
+        ("--ailing", Some(options.ailing)),
+        ("--parted", Some(options.parted)),
+        ("--topologies", options.topologies),
+    ];
     let summary = setup::target_directory(root)?.join("simulation-summary.txt");
     cargo.arg("--summary").arg(&summary);
-    println!("$ {}", command::display(&cargo));
     if options.trace.is_none() {
         println!("a summary is written to {} every minute", summary.display());
     }
-    run_simulator(&mut cargo)
+    run_simulator(&mut cargo, options, &numbers)
 }
 
 fn run_chord(root: &Path, options: &Options) -> anyhow::Result<()> {
@@ -143,33 +131,23 @@ fn run_chord(root: &Path, options: &Options) -> anyhow::Result<()> {
     ] {
         ensure!(!is_given, "{name} does not apply to --engine chord");
     }
-    let mut cargo = command::cargo(root, &setup::Environment::new());
-    cargo.args([
-        "run",
-        "--release",
-        "--package",
-        "quipu-chord",
-        "--example",
-        "simulate",
-        "--",
-    ]);
-    for (name, value) in [
+    let mut cargo = command::example(root, &[], "quipu-chord", "simulate");
+    run_simulator(cargo.args(options.scale.then_some("--scale")), options, &[])
+}
+
+/// Adds the options that all simulators have, and those of `numbers` that have a value, and runs the simulator.
+fn run_simulator(cargo: &mut Command, options: &Options, numbers: &[(&str, Option<u64>)]) -> anyhow::Result<()> {
+    let shared = [
         ("--first-seed", Some(options.first_seed)),
         ("--seeds", options.seeds),
         ("--minutes", options.minutes),
         ("--trace", options.trace),
         ("--lines", Some(options.lines)),
-    ] {
-        if let Some(value) = value {
-            cargo.args([name, &value.to_string()]);
-        }
+    ];
+    for (name, value) in shared.iter().chain(numbers) {
+        cargo.args(value.iter().flat_map(|value| [(*name).to_owned(), value.to_string()]));
     }
-    cargo.args(options.scale.then_some("--scale"));
-    println!("$ {}", command::display(&cargo));
-    run_simulator(&mut cargo)
-}
-
-fn run_simulator(cargo: &mut Command) -> anyhow::Result<()> {
+    println!("$ {}", command::display(cargo));
     ensure!(
         command::succeeds(cargo)?,
         "an invariant was violated, or the simulator did not run; see above"

@@ -1,9 +1,8 @@
 //! Watches the processes of a network's nodes, to count the writes and the memory that follow the end of a load.
 
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use procfs::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -12,6 +11,7 @@ use super::http;
 use super::network::{Network, PATIENCE};
 use super::report::field;
 use super::usage::cpu_seconds_of;
+use crate::command::wait_until;
 
 /// Short, because a process's counters disappear with it, and the last reading must come after its last flush.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -53,23 +53,16 @@ impl Nodes {
 
     /// Waits until all nodes have executed the same blocks, and none writes, flushes or compacts.
     pub(super) fn wait_until_idle(&self) -> anyhow::Result<Vec<Usage>> {
-        let started = Instant::now();
-        let (mut latest, mut idle_checks) = (self.usage()?, 0_u32);
-        while idle_checks < IDLE_CHECKS {
-            ensure!(
-                started.elapsed() < PATIENCE,
-                "the nodes are still busy after {PATIENCE:?}"
-            );
-            sleep(IDLE_INTERVAL);
+        let (mut latest, mut idle_checks) = (Vec::<Usage>::new(), 0_u32);
+        wait_until("the nodes are idle", PATIENCE, IDLE_INTERVAL, || {
             let previous = std::mem::replace(&mut latest, self.usage()?);
-            let is_idle = previous
-                .iter()
-                .zip(&latest)
-                .all(|(then, now)| then.written == now.written)
+            let written = |usage: &Usage| usage.written;
+            let is_idle = previous.iter().map(written).eq(latest.iter().map(written))
                 && !self.processes.iter().any(has_busy_store)
                 && self.have_one_height();
             idle_checks = if is_idle { idle_checks.saturating_add(1) } else { 0 };
-        }
+            Ok(idle_checks >= IDLE_CHECKS)
+        })?;
         Ok(latest)
     }
 
@@ -77,20 +70,16 @@ impl Nodes {
     ///
     /// `quipu network down` would kill a node that takes long to stop.
     pub(super) fn stop(self) -> anyhow::Result<Vec<Usage>> {
-        let (mut latest, started) = (self.wait_until_idle()?, Instant::now());
+        let mut latest = self.wait_until_idle()?;
         for pid in self.processes.iter().filter_map(|process| Pid::from_raw(process.pid)) {
             kill_process(pid, Signal::TERM)?;
         }
-        while self.processes.iter().any(Process::is_alive) {
-            ensure!(
-                started.elapsed() < PATIENCE,
-                "the nodes have not stopped after {PATIENCE:?}"
-            );
+        wait_until("the nodes have stopped", PATIENCE, POLL_INTERVAL, || {
             for (process, latest) in self.processes.iter().zip(&mut latest) {
                 *latest = usage(process).unwrap_or(*latest);
             }
-            sleep(POLL_INTERVAL);
-        }
+            Ok(!self.processes.iter().any(Process::is_alive))
+        })?;
         Ok(latest)
     }
 

@@ -7,10 +7,11 @@ use std::cell::Cell;
 use std::fs::File;
 use std::io::{BufRead, Read, Seek, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
+use quipu_testkit::Process;
 use serde_json::Value;
 
 use super::{nodes, text};
@@ -31,7 +32,7 @@ pub(crate) struct Runner {
 
 /// A command that runs in the background. Dropping this kills it.
 pub(super) struct BackgroundCommand {
-    child: std::cell::RefCell<Child>,
+    process: Process,
     output: File,
     command_line: String,
 }
@@ -136,18 +137,17 @@ impl Runner {
         let mut quipu = self.quipu(arguments);
         println!("$ {}", command::display(&quipu));
         let output = tempfile::tempfile()?;
-        quipu
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output.try_clone()?);
-        let child = quipu
-            .spawn()
-            .with_context(|| format!("cannot start {}", self.quipu.display()))?;
+        quipu.stdout(output.try_clone()?).stderr(output.try_clone()?);
         Ok(BackgroundCommand {
-            child: child.into(),
+            process: self.start(&mut quipu)?,
             output,
             command_line: format!("quipu {}", arguments.join(" ")),
         })
+    }
+
+    fn start(&self, quipu: &mut Command) -> anyhow::Result<Process> {
+        let child = quipu.stdin(Stdio::null()).spawn().map(Process::adopt);
+        child.with_context(|| format!("cannot start {}", self.quipu.display()))
     }
 
     /// Runs `quipu` without printing anything, and returns its JSON output.
@@ -157,14 +157,11 @@ impl Runner {
 
     pub(super) fn json_failing(&self, arguments: &[&str], code: i32) -> anyhow::Result<Value> {
         let mut quipu = self.quipu(arguments);
-        quipu.args(["--output", "json"]).stdin(Stdio::null());
+        quipu.args(["--output", "json"]);
         let (mut output, mut errors) = (tempfile::tempfile()?, tempfile::tempfile()?);
         quipu.stdout(output.try_clone()?).stderr(errors.try_clone()?);
         let command_line = command::display(&quipu);
-        let mut child = quipu
-            .spawn()
-            .with_context(|| format!("cannot start {}", self.quipu.display()))?;
-        let exit = wait(&mut child, &command_line)?;
+        let exit = wait(&self.start(&mut quipu)?, &command_line)?;
         let (output, errors) = (read_all(&mut output)?, read_all(&mut errors)?);
         expect_exit(&command_line, exit, code).with_context(|| errors.clone())?;
         serde_json::from_str(&output).with_context(|| format!("`{command_line}` printed no JSON: {output}{errors}"))
@@ -177,21 +174,8 @@ impl Runner {
         Ok(heights.max().unwrap_or(0))
     }
 
-    pub(super) fn wait_until(
-        &self,
-        what: &str,
-        mut is_done: impl FnMut() -> anyhow::Result<bool>,
-    ) -> anyhow::Result<()> {
-        let start = Instant::now();
-        while !is_done()? {
-            ensure!(
-                start.elapsed() < COMMAND_TIMEOUT,
-                "timed out after {} s waiting until {what}",
-                COMMAND_TIMEOUT.as_secs()
-            );
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(())
+    pub(super) fn wait_until(&self, what: &str, is_done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+        command::wait_until(what, COMMAND_TIMEOUT, Duration::from_millis(20), is_done)
     }
 
     /// Returns the last record of `file` in which `field` equals `value`.
@@ -237,8 +221,8 @@ impl Runner {
 }
 
 impl BackgroundCommand {
-    pub(super) fn is_running(&self) -> anyhow::Result<bool> {
-        Ok(self.child.borrow_mut().try_wait()?.is_none())
+    pub(super) fn is_running(&self) -> bool {
+        self.process.exit_status().is_none()
     }
 
     /// Waits for the command to succeed, and returns its output.
@@ -250,15 +234,8 @@ impl BackgroundCommand {
     }
 
     fn finish(mut self) -> anyhow::Result<(Option<i32>, String)> {
-        let exit = wait(&mut self.child.borrow_mut(), &self.command_line)?;
+        let exit = wait(&self.process, &self.command_line)?;
         Ok((exit, truncate(&read_all(&mut self.output)?)))
-    }
-}
-
-impl Drop for BackgroundCommand {
-    fn drop(&mut self) {
-        // The command has already exited, unless the demo failed.
-        let _ = self.child.borrow_mut().kill();
     }
 }
 
@@ -271,19 +248,11 @@ fn expect_exit(command_line: &str, exit: Option<i32>, code: i32) -> anyhow::Resu
     Ok(())
 }
 
-/// Waits for a child's exit code, and kills the child after [`COMMAND_TIMEOUT`].
-fn wait(child: &mut Child, command_line: &str) -> anyhow::Result<Option<i32>> {
-    let start = Instant::now();
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(status.code());
-        }
-        if start.elapsed() > COMMAND_TIMEOUT {
-            child.kill()?;
-            bail!("`{command_line}` did not end within {} s", COMMAND_TIMEOUT.as_secs());
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
+/// Waits for a command's exit code, for at most [`COMMAND_TIMEOUT`].
+fn wait(process: &Process, command_line: &str) -> anyhow::Result<Option<i32>> {
+    let (what, has_ended) = (format!("`{command_line}` ends"), || Ok(process.exit_status().is_some()));
+    command::wait_until(&what, COMMAND_TIMEOUT, Duration::from_millis(5), has_ended)?;
+    Ok(process.wait_for_exit().code())
 }
 
 fn read_all(file: &mut File) -> anyhow::Result<String> {
@@ -318,10 +287,8 @@ mod tests {
     #[test]
     fn commands_are_awaited_and_their_exit_is_checked() {
         let folder = tempfile::tempdir().unwrap();
-        let quipu = folder.path().join("quipu");
-        std::fs::write(&quipu, "#!/bin/sh\necho '{\"a\": \"1\"}'\nexit ${1#exit}\n").unwrap();
-        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-        std::fs::set_permissions(&quipu, mode).unwrap();
+        let script = "#!/bin/sh\necho '{\"a\": \"1\"}'\nexit ${1#exit}\n";
+        crate::setup::write_script(&folder.path().join("quipu"), script).unwrap();
         let runner = Runner::new(folder.path(), folder.path(), folder.path());
         assert_eq!(text(&runner.json(&["exit0"]).unwrap(), "/a").unwrap(), "1");
         assert!(runner.json_failing(&["exit3"], 3).is_ok());

@@ -5,19 +5,21 @@
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{ChildStdin, Command, Stdio};
+use std::time::Duration;
 
-use anyhow::{Context, bail};
-use quipu_testkit::PostgresServer;
+use anyhow::{Context, ensure};
+use quipu_testkit::{PostgresServer, Process};
 
-use crate::setup;
+use crate::{command, setup};
 
 /// How long one command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) struct Shell {
-    shell: std::cell::RefCell<(Child, ChildStdin)>,
+    /// Killed when dropped, because a hanging command would keep it from seeing the end of its input.
+    process: Process,
+    input: ChildStdin,
     /// Holds the output files. It is outside the working folder, which must look empty.
     scratch: tempfile::TempDir,
     /// The path of `scratch` as the shell sees it, which differs in a chroot.
@@ -85,7 +87,8 @@ impl Shell {
         let mut shell = bash.spawn().context("cannot start `bash`")?;
         let input = shell.stdin.take().context("standard input is not piped")?;
         Ok(Shell {
-            shell: (shell, input).into(),
+            process: Process::adopt(shell),
+            input,
             scratch,
             scratch_in_shell,
         })
@@ -94,22 +97,21 @@ impl Shell {
     /// Runs a command, and returns its exit code and its combined output.
     pub(super) fn run(&self, command: &str) -> anyhow::Result<(i32, String)> {
         let [output, exit] = ["output", "exit"].map(|name| self.scratch.path().join(name));
-        let mut shell = self.shell.borrow_mut();
         let line = format!(
             "{{ {command}\n}} </dev/null >'{0}/output' 2>&1; echo $? >'{0}/written'; mv '{0}/written' '{0}/exit'\n",
             self.scratch_in_shell.display(),
         );
-        shell.1.write_all(line.as_bytes()).context("the shell exited")?;
-        let start = Instant::now();
-        while !exit.exists() {
-            if shell.0.try_wait()?.is_some() {
-                bail!("the shell exited");
-            }
-            if start.elapsed() > COMMAND_TIMEOUT {
-                bail!("`{command}` did not end within {} s", COMMAND_TIMEOUT.as_secs());
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        (&self.input).write_all(line.as_bytes()).context("the shell exited")?;
+        command::wait_until(
+            &format!("`{command}` ends"),
+            COMMAND_TIMEOUT,
+            Duration::from_millis(5),
+            || {
+                let (is_running, has_ended) = (self.process.exit_status().is_none(), exit.exists());
+                ensure!(is_running || has_ended, "the shell exited");
+                Ok(has_ended)
+            },
+        )?;
         let code = std::fs::read_to_string(&exit)?
             .trim()
             .parse()
@@ -126,13 +128,4 @@ fn write_browser(root: &Path, folder: &Path) -> anyhow::Result<()> {
     let (look, browser) = (look.display(), browser.display());
     let script = format!("#!/bin/sh\nexec node '{look}' '{browser}' \"$1\"\n");
     setup::write_script(&folder.join("xdg-open"), &script)
-}
-
-impl Drop for Shell {
-    fn drop(&mut self) {
-        let shell = self.shell.get_mut();
-        // Kill the shell, because a hanging command would keep it from seeing the end of its input.
-        let _ = shell.0.kill();
-        let _ = shell.0.wait();
-    }
 }
