@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_text() {
+    fn angle_brackets_without_a_name_are_text() {
         assert!(check(&["<KEY> < 3 ä"], &["<KEY> < 3 ä"]).is_ok());
         assert_eq!(
             tokenize("a<b-1>..."),

@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_tests_alone_ask_for_is_named() {
+    fn a_feature_that_only_tests_enable_is_reported() {
         let programs = "quipu v0.1.0 (/a)||\nserde v1.0.0|derive,std|\nsyn v2.0.0|full|\nsyn v2.0.0|| (*)\n";
         let more = format!("{programs}insta v1.0.0|json|\n");
         assert_eq!(built_twice(programs, &more), BTreeMap::new());
