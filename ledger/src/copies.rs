@@ -3,6 +3,7 @@
 #[cfg(feature = "store")]
 pub mod backup;
 pub mod export;
+mod finding;
 #[cfg(feature = "store")]
 pub mod snapshot;
 #[cfg(feature = "store")]

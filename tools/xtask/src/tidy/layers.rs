@@ -112,7 +112,7 @@ const LAYERS: &[Layers] = &[
     Layers {
         source: "ledger/src",
         parent: &["copies"],
-        order: &["transfer", "verify", "backup export snapshot"],
+        order: &["transfer", "verify", "backup export snapshot", "finding"],
     },
     Layers {
         source: "ledger/src",
