@@ -10,3 +10,8 @@ pub mod snapshot;
 pub mod transfer;
 #[cfg(feature = "store")]
 pub mod verify;
+/// The findings of verification. Verification itself needs the feature `store`.
+#[cfg(not(feature = "store"))]
+pub mod verify {
+    pub use super::finding::{AuditFinding, FindingKind, FindingLocation};
+}

@@ -146,9 +146,9 @@ pub use crate::chain::{
 };
 #[doc(hidden)]
 pub use crate::compat::in_root::*;
-pub use crate::copies::export;
 #[cfg(feature = "store")]
-pub use crate::copies::{backup, snapshot, transfer, verify};
+pub use crate::copies::{backup, snapshot, transfer};
+pub use crate::copies::{export, verify};
 pub use crate::encoding::{codec, display, limits};
 pub use crate::execution::{execute, governance, recorded};
 pub use crate::proofs::{evidence, journal, proof, receipt, witness};

@@ -24,6 +24,7 @@ mod reader;
 mod repair;
 mod seal;
 mod segment;
+#[cfg(feature = "store")]
 mod source;
 mod writer;
 
@@ -38,5 +39,6 @@ pub use name::{SegmentLength, SegmentName};
 pub use reader::{ArchiveReader, SegmentReader, check_neighbours};
 pub use seal::wrong_results_chain;
 pub use segment::{MAX_SEGMENT_BYTES, Segment};
+#[cfg(feature = "store")]
 pub use source::ArchiveSource;
 pub use writer::{ArchiveWriter, WriterTotals};
