@@ -102,6 +102,13 @@ pub(crate) struct IdentityArgs {
     pub(crate) key: Option<PathBuf>,
 }
 
+impl IdentityArgs {
+    /// The value of `--key`. An empty one, as from an empty environment variable, counts as none.
+    pub(crate) fn given(&self) -> Option<PathBuf> {
+        self.key.clone().filter(|path| !path.as_os_str().is_empty())
+    }
+}
+
 /// A path parser that accepts an empty value, so that an empty environment variable can be treated as unset.
 pub(crate) fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().map(PathBuf::from)

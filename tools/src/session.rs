@@ -1,7 +1,6 @@
 //! A subcommand's connection to a network: the genesis, the key to authenticate with, and a client.
 //!
-//! The genesis is checked to be valid and fully signed before anything is sent. [`Session::call`] converts
-//! "unavailable" and "busy" responses into a [`CliError`], and leaves all other responses to the subcommand.
+//! The genesis is checked to be valid and fully signed before anything is sent.
 
 pub(crate) mod archive;
 pub(crate) mod keys;
@@ -15,8 +14,8 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::protocol::{Consistency, Rejection, RequestBody, ResponseBody};
-use quipu_client::{Client, ClientSettings, Endpoint, KnownNetwork, SeedNode};
+use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
+use quipu_client::{Client, ClientSettings, Endpoint, KnownNetwork, Reader, SeedNode};
 use quipu_crypto::id::Height;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
@@ -25,7 +24,7 @@ use tokio::runtime::Runtime;
 
 use self::keys::{SharedKey, connect_key, load_signer};
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 
 /// The genesis in a network's directory.
 pub(crate) const GENESIS_FILE: &str = "genesis.toml";
@@ -182,36 +181,32 @@ impl Session {
         })
     }
 
-    /// The current membership, as a node reports it. Returns `None` if no node gives it in time.
-    pub(crate) async fn membership(&self, consistency: Consistency, timeout: Duration) -> Option<Membership> {
-        let block = async |request| match self.call(request, timeout).await {
-            Ok(ResponseBody::Block { block, .. }) => Block::decode(&block?).ok(),
-            _ => None,
-        };
-        let request = match consistency {
-            Consistency::Linearizable => RequestBody::Membership,
-            // `RequestBody::Membership` needs a leader, so follow the last block's reference to its membership block.
-            Consistency::Local => match block(RequestBody::Block { height: None }).await?.header().membership {
-                Height::ZERO => return Some(self.genesis.membership().clone()),
-                height => RequestBody::Block { height: Some(height) },
-            },
-        };
-        block(request).await?.membership().cloned()
+    /// The timeout of a read: that of `--timeout`, or the default.
+    pub(crate) fn read_timeout(&self) -> Duration {
+        self.timeout.unwrap_or(READ_TIMEOUT)
     }
 
-    /// Sends a request to any node. "Unavailable" and "busy" responses become errors.
-    pub(crate) async fn call(&self, request: RequestBody, timeout: Duration) -> Result<ResponseBody, CliError> {
-        match self.client.call(request, timeout).await? {
-            ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
-            ResponseBody::Rejected(Rejection::Busy { retry_after_ms }) => {
-                let busy: CliError = Rejection::Busy { retry_after_ms }.into();
-                Err(CliError {
-                    exit: ExitKind::Unavailable,
-                    ..busy
-                })
-            }
-            response => Ok(response),
+    /// Reads from any node, within [`Self::read_timeout`].
+    pub(crate) fn reader(&self) -> Reader {
+        self.client.reader(self.read_timeout())
+    }
+
+    /// The current membership, as a node reports it. Returns `None` if no node gives it in time.
+    pub(crate) async fn membership(&self, consistency: Consistency, timeout: Duration) -> Option<Membership> {
+        if consistency == Consistency::Linearizable {
+            return self.client.membership(timeout).await.ok();
         }
+        // That request needs a leader, so follow the last block's reference to its membership block.
+        let reader = self.client.reader(timeout);
+        match reader.last_block().await.ok()?.block().header().membership {
+            Height::ZERO => Some(self.genesis.membership().clone()),
+            height => reader.block(height).await.ok()?.block().membership().cloned(),
+        }
+    }
+
+    /// Sends a request to any node. An "unavailable" response becomes an error.
+    pub(crate) async fn call(&self, request: RequestBody, timeout: Duration) -> Result<ResponseBody, CliError> {
+        Ok(self.client.reader(timeout).call(request).await?)
     }
 }
 

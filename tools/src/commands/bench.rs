@@ -34,7 +34,7 @@ use load::LoadGenerator;
 use payments::{BenchAsset, DEFAULT_HOT_PERCENT, PAYMENT_BYTES, PaymentIds};
 use presign::{BenchPlan, DEFAULT_MEMORY_MIB, StepQueue};
 use quipu_client::Client;
-use quipu_client::protocol::{Consistency, Rejection, RequestBody};
+use quipu_client::protocol::{Consistency, Rejection};
 use quipu_crypto::id::Slot;
 use quipu_genesis::development;
 use quipu_ledger::limits;
@@ -278,7 +278,7 @@ impl Bench {
         let nodes = nodes(&membership);
         let (measured, before, after) = session.run(async {
             // This connects, and tells the client which node is the leader.
-            session.call(RequestBody::Status, READ_TIMEOUT).await?;
+            session.client.reader(READ_TIMEOUT).status().await?;
             output.note(format_args!(
                 "sending for {} with {} clients",
                 self.describe_length(&plan),

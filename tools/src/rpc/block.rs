@@ -1,10 +1,11 @@
-//! An executed block as a node returns it, and its JSON and text forms.
+//! The JSON and text forms of an executed block and of a transaction's status.
 
 use quipu_client::protocol::{ResponseBody, TransactionStatus};
 use quipu_crypto::id::Height;
-use quipu_ledger::block::{self, BlockKind};
+use quipu_ledger::block::{Block, BlockKind};
 use quipu_ledger::display::short_list;
 use quipu_ledger::operation::Version;
+use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_node::api::http::view::{BlockSummary, TransactionResult};
 use serde_json::Value;
@@ -16,7 +17,7 @@ use crate::session::unexpected_response;
 
 /// An executed block with the results of its transactions.
 pub(crate) struct BlockWithOutcomes {
-    pub(crate) block: block::Block,
+    pub(crate) block: Block,
     pub(crate) outcomes: Vec<Outcome>,
 }
 
@@ -31,7 +32,7 @@ pub(crate) fn decode_block_response(response: ResponseBody) -> Result<(Option<Bl
         return Err(unexpected_response(&response));
     };
     let Some(bytes) = block else { return Ok((None, height)) };
-    let block = block::Block::decode(&bytes).map_err(|error| {
+    let block = Block::decode(&bytes).map_err(|error| {
         CliError::general(
             "protocol",
             format!("the node sent a block that cannot be decoded: {error}"),
@@ -40,99 +41,95 @@ pub(crate) fn decode_block_response(response: ResponseBody) -> Result<(Option<Bl
     Ok((Some(BlockWithOutcomes { block, outcomes }), height))
 }
 
-impl BlockWithOutcomes {
-    /// The JSON form used by `block show` and `watch`. `origins` has one entry per transaction, in order.
-    pub(crate) fn detailed_json(&self, origins: &[TransactionOrigin]) -> Value {
-        let details = self.statuses(origins);
-        let details = details.map(|(status, origin)| TransactionOrigin::transaction_json(Some(origin), &status));
-        with_fields(self.json(), [("transaction_details", details.collect())])
-    }
+/// The JSON form used by `block show` and `watch`. `origins` has one entry per transaction, in order.
+pub(crate) fn detailed_json(recorded: &RecordedBlock, origins: &[TransactionOrigin]) -> Value {
+    let details = statuses(recorded, origins);
+    let details = details.map(|(status, origin)| TransactionOrigin::transaction_json(Some(origin), &status));
+    let summary = summary_json(recorded.block(), recorded.outcomes());
+    with_fields(summary, [("transaction_details", details.collect())])
+}
 
-    fn statuses<'a>(
-        &self,
-        origins: &'a [TransactionOrigin],
-    ) -> impl Iterator<Item = (TransactionStatus, &'a TransactionOrigin)> {
-        let (height, block) = (self.block.header().height, self.block.hash());
-        let transactions = (0..).zip(origins).zip(&self.outcomes);
-        transactions.map(move |((position, origin), outcome)| {
-            let status = TransactionStatus {
-                id: origin.transaction.id(),
-                version: Version { height, position },
-                outcome: *outcome,
-                block,
-            };
-            (status, origin)
-        })
-    }
-
-    /// The header's fields and the ids of the transactions. Unlike in the HTTP API, `time` is in RFC 3339.
-    pub(crate) fn json(&self) -> Value {
-        let header = self.block.header();
-        let summary = BlockSummary::new(&self.block, &self.outcomes, None);
-        let ids = self.block.transactions().iter().map(|tx| tx.id().to_string());
-        let own = [
-            ("time", time_text(header.time).into()),
-            ("transactions", ids.collect()),
-            ("executed", header.executed.height.to_string().into()),
-            ("state_digest", header.executed.state_digest.to_string().into()),
-        ];
-        with_fields(without(summary, &["leader", "count"]), own)
-    }
-
-    pub(crate) fn text(&self, origins: &[TransactionOrigin]) -> String {
-        let header = self.block.header();
-        let text = format!(
-            "height       {}\nhash         {}\nprevious     {}\nterm         {}\ntime         {}\nkind         {}\n\
-             proposer     {}\nexecuted     {}\ntransactions {}",
-            header.height,
-            self.block.hash(),
-            header.previous,
-            header.term,
-            time_text(header.time),
-            kind_text(header.kind),
-            header.proposer,
-            header.executed.height,
-            self.block.transactions().len(),
-        );
-        text + &self.transaction_lines(origins)
-    }
-
-    /// An indented line for each transaction. Each starts with a line break.
-    pub(crate) fn transaction_lines(&self, origins: &[TransactionOrigin]) -> String {
-        let line = |(status, origin): (TransactionStatus, &TransactionOrigin)| {
-            let (position, outcome) = (status.version.position, outcome_text(status.outcome));
-            let (sender, summary) = (origin.sender_text(), origin.summary(status.outcome));
-            format!("\n  {position}\t{}\t{outcome}\t{sender}\t{summary}", status.id)
-        };
-        self.statuses(origins).map(line).collect()
-    }
-
-    /// One line, for `watch`. If the block has transactions, a fifth column describes the first few.
-    pub(crate) fn line(&self, origins: &[TransactionOrigin]) -> String {
-        let header = self.block.header();
-        let count = self.block.transactions().len();
-        let failed = self
-            .outcomes
-            .iter()
-            .filter(|outcome| **outcome != Outcome::Applied)
-            .count();
-        let contents = match header.kind {
-            BlockKind::Transactions if failed > 0 => format!("{count} transactions, {failed} failed"),
-            BlockKind::Transactions => format!("{count} transactions"),
-            BlockKind::Opening => format!("node {} leads term {}", header.proposer, header.term),
-            BlockKind::Membership => "membership".to_owned(),
-        };
-        let (time, hash) = (time_text(header.time), self.block.hash());
-        let line = format!("{}\t{time}\t{hash}\t{contents}", header.height);
-        let transactions: Vec<_> = self.statuses(origins).collect();
-        if transactions.is_empty() {
-            return line;
-        }
-        let summaries = short_list(&transactions, "; ", |(status, origin)| {
-            format!("{}: {}", origin.sender_text(), origin.summary(status.outcome))
+fn statuses<'a>(
+    recorded: &RecordedBlock,
+    origins: &'a [TransactionOrigin],
+) -> impl Iterator<Item = (TransactionStatus, &'a TransactionOrigin)> {
+    let (height, block) = (recorded.height(), recorded.block().hash());
+    let statuses = recorded
+        .transactions()
+        .map(move |(position, transaction, outcome)| TransactionStatus {
+            id: transaction.id(),
+            version: Version { height, position },
+            outcome,
+            block,
         });
-        format!("{line}\t{summaries}")
+    statuses.zip(origins)
+}
+
+/// The header's fields and the ids of the transactions. Unlike in the HTTP API, `time` is in RFC 3339.
+pub(crate) fn summary_json(block: &Block, outcomes: &[Outcome]) -> Value {
+    let header = block.header();
+    let ids = block.transactions().iter().map(|tx| tx.id().to_string());
+    let own = [
+        ("time", time_text(header.time).into()),
+        ("transactions", ids.collect()),
+        ("executed", header.executed.height.to_string().into()),
+        ("state_digest", header.executed.state_digest.to_string().into()),
+    ];
+    with_fields(
+        without(BlockSummary::new(block, outcomes, None), &["leader", "count"]),
+        own,
+    )
+}
+
+/// The header, one field on each line.
+pub(crate) fn header_text(block: &Block) -> String {
+    let header = block.header();
+    format!(
+        "height       {}\nhash         {}\nprevious     {}\nterm         {}\ntime         {}\nkind         {}\n\
+         proposer     {}\nexecuted     {}\ntransactions {}",
+        header.height,
+        block.hash(),
+        header.previous,
+        header.term,
+        time_text(header.time),
+        kind_text(header.kind),
+        header.proposer,
+        header.executed.height,
+        block.transactions().len(),
+    )
+}
+
+/// An indented line for each transaction. Each starts with a line break.
+pub(crate) fn transaction_lines(recorded: &RecordedBlock, origins: &[TransactionOrigin]) -> String {
+    let line = |(status, origin): (TransactionStatus, &TransactionOrigin)| {
+        let (position, outcome) = (status.version.position, outcome_text(status.outcome));
+        let (sender, summary) = (origin.sender_text(), origin.summary(status.outcome));
+        format!("\n  {position}\t{}\t{outcome}\t{sender}\t{summary}", status.id)
+    };
+    statuses(recorded, origins).map(line).collect()
+}
+
+/// One line, for `watch`. If there are `origins`, a fifth column describes the first few.
+pub(crate) fn block_line(recorded: &RecordedBlock, origins: &[TransactionOrigin]) -> String {
+    let (header, outcomes) = (recorded.block().header(), recorded.outcomes());
+    let count = outcomes.len();
+    let failed = outcomes.iter().filter(|outcome| **outcome != Outcome::Applied).count();
+    let contents = match header.kind {
+        BlockKind::Transactions if failed > 0 => format!("{count} transactions, {failed} failed"),
+        BlockKind::Transactions => format!("{count} transactions"),
+        BlockKind::Opening => format!("node {} leads term {}", header.proposer, header.term),
+        BlockKind::Membership => "membership".to_owned(),
+    };
+    let (time, hash) = (time_text(header.time), recorded.block().hash());
+    let line = format!("{}\t{time}\t{hash}\t{contents}", header.height);
+    let transactions: Vec<_> = statuses(recorded, origins).collect();
+    if transactions.is_empty() {
+        return line;
     }
+    let summaries = short_list(&transactions, "; ", |(status, origin)| {
+        format!("{}: {}", origin.sender_text(), origin.summary(status.outcome))
+    });
+    format!("{line}\t{summaries}")
 }
 
 /// The name of a block kind in output. Scripts depend on these names.

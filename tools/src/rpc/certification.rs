@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quipu_client::linked::Ledger;
+use quipu_client::linked::{Backoff, Ledger};
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, TimeMs, TransactionId};
@@ -17,11 +17,11 @@ use serde_json::{Value, json};
 use crate::error::{CliError, ExitKind};
 use crate::output::format::{read_block_ref, read_duration, time_text, with_fields};
 use crate::rpc::recoveries;
-use crate::session::Session;
 use crate::session::offline::WRONG_GENESIS_HINT;
+use crate::session::{Session, unexpected_response};
 
-/// Delay between polls for a certificate.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay between requests for a fresh block, each of which can add a block to the chain.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Timeout of a request for a fresh block.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,16 +66,17 @@ pub(crate) async fn request_certified(
     timeout: Duration,
     subject: &str,
 ) -> Result<ResponseBody, CliError> {
-    let started = Instant::now();
-    let mut is_first_attempt = true;
+    let (mut backoff, mut needs_state) = (Backoff::new(timeout), matches!(request, RequestBody::ProveState { .. }));
     loop {
-        let remaining = timeout.saturating_sub(started.elapsed());
-        match session.call(request.clone(), remaining).await? {
-            ResponseBody::NotCertified if remaining > POLL_INTERVAL => {
-                if std::mem::take(&mut is_first_attempt) && matches!(request, RequestBody::ProveState { .. }) {
-                    extend_new_chain(session, remaining.div_f32(4.0).min(REFRESH_TIMEOUT)).await;
+        // The last attempt needs time too, or its error would blame the connection.
+        let reader = session
+            .client
+            .reader(backoff.remaining().max(timeout.min(REFRESH_TIMEOUT)));
+        match reader.call(request.clone()).await? {
+            ResponseBody::NotCertified if backoff.wait().await => {
+                if std::mem::take(&mut needs_state) {
+                    extend_new_chain(session, backoff.remaining().div_f32(4.0).min(REFRESH_TIMEOUT)).await;
                 }
-                tokio::time::sleep(POLL_INTERVAL).await;
             }
             ResponseBody::NotCertified => {
                 let text = format!("{subject} is committed, but a quorum has not certified its result yet");
@@ -89,14 +90,31 @@ pub(crate) async fn request_certified(
     }
 }
 
+/// Requests the receipt of the transaction `id`, or the proof for `MEMBERSHIP_PROOF`, like [`request_certified`].
+pub(crate) async fn request_receipt(
+    session: &Session,
+    (id, newest, since): (TransactionId, bool, Option<Height>),
+    timeout: Duration,
+    subject: &str,
+) -> Result<Vec<u8>, CliError> {
+    match request_certified(session, RequestBody::Prove { id, newest, since }, timeout, subject).await? {
+        ResponseBody::Proof { receipt } => Ok(receipt.into_vec()),
+        ResponseBody::NotFound { height } => {
+            let text = format!("{subject} is not in any block up to {height}");
+            Err(CliError::new(ExitKind::NotFound, "not_found", text)
+                .hint("`quipu tx show` shows whether it can still be executed"))
+        }
+        other => Err(unexpected_response(&other)),
+    }
+}
+
 /// Requests an empty block if no header commits to a state after the genesis yet. A new network without transactions
 /// would otherwise never produce the block that a state proof needs.
 async fn extend_new_chain(session: &Session, timeout: Duration) {
-    let newest = session.call(RequestBody::Block { height: None }, timeout).await;
-    if let Ok((Some(newest), _)) = newest.and_then(crate::rpc::block::decode_block_response)
-        && newest.block.header().executed.height == Height::ZERO
+    if let Ok(newest) = session.client.reader(timeout).last_block().await
+        && newest.block().header().executed.height == Height::ZERO
     {
-        request_fresh_block(session, newest.block.header().time.plus(1), timeout).await;
+        request_fresh_block(session, newest.block().header().time.plus(1), timeout).await;
     }
 }
 
@@ -104,11 +122,8 @@ async fn extend_new_chain(session: &Session, timeout: Duration) {
 pub(super) async fn request_fresh_block(session: &Session, time: TimeMs, timeout: Duration) {
     // The lookup makes the leader add a block, to decide whether a transaction that expires at `time` can still be
     // executed.
-    let lookup = RequestBody::Lookup {
-        id: TransactionId(Hash::ZERO),
-        expires_at: Some(time),
-    };
-    let _best_effort = session.call(lookup, timeout).await;
+    let reader = session.client.reader(timeout);
+    let _best_effort = reader.lookup(TransactionId(Hash::ZERO), Some(time)).await;
 }
 
 /// The result of verifying a receipt or a proof that a node has sent.
@@ -131,12 +146,12 @@ pub(crate) async fn fetch_fresh<T>(
     let mut verdict = fetch(timeout).await?;
     while let Err(StateProofError::Certification(ReceiptError::TooOld { not_before, .. })) = verdict
         && can_refresh
-        && remaining() > POLL_INTERVAL
+        && remaining() > REFRESH_INTERVAL
     {
         request_fresh_block(session, not_before.max(recently), remaining().min(REFRESH_TIMEOUT)).await;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(REFRESH_INTERVAL).await;
         verdict = match fetch(remaining()).await {
-            Err(_) if remaining() <= POLL_INTERVAL => break,
+            Err(_) if remaining() <= REFRESH_INTERVAL => break,
             fetched => fetched?,
         };
     }

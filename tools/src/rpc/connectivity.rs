@@ -3,9 +3,15 @@
 //! A link is *cut* if both of its nodes are known to be running and one of them reports that it does not reach the
 //! other. A link about which neither node reports is unknown, not cut.
 
-use quipu_client::protocol::{LinkTable, NodeLinks, OrderingEngine};
+use std::time::Duration;
+
+use quipu_client::protocol::{LinkTable, NodeLinks, NodeStatus, OrderingEngine};
+use quipu_client::{Client, ReadError};
 use quipu_crypto::id::Slot;
 use serde_json::{Value, json};
+
+use crate::error::CliError;
+use crate::output::format::with_fields;
 
 /// What is known about the nodes of a membership.
 #[derive(Clone, Debug, Default)]
@@ -22,11 +28,35 @@ struct ReportedNode {
     is_running: bool,
 }
 
-/// A node, and its response to the request for links.
-pub(crate) struct NodeReport<'a> {
-    pub(crate) slot: Slot,
-    pub(crate) name: &'a str,
-    pub(crate) table: Option<&'a LinkTable>,
+/// A node's slot and name, and its response to the request for links.
+pub(crate) type NodeReport<'a> = (Slot, &'a str, Option<&'a LinkTable>);
+
+/// What one node has reported. Each part is `None` if the node did not give it.
+pub(crate) struct Probe<T> {
+    pub(crate) status: Option<NodeStatus>,
+    pub(crate) links: Option<LinkTable>,
+    /// The result of the caller's own request.
+    pub(crate) extra: Option<T>,
+}
+
+/// Asks the node in `slot` for its status and links, and runs `extra` meanwhile. Fails only if the client's signer does,
+/// which must not show the node as down.
+pub(crate) async fn probe<T>(
+    client: &Client,
+    slot: Slot,
+    timeout: Duration,
+    extra: impl Future<Output = Result<T, ReadError>>,
+) -> Result<Probe<T>, CliError> {
+    let reader = client.reader(timeout).node(slot);
+    let (status, extra) = tokio::join!(reader.status(), extra);
+    let links = match &status {
+        Err(ReadError::Client(error)) if error.signer_error().is_some() => return Err(error.clone().into()),
+        Err(ReadError::Client(_)) => None,
+        // This comes last, because a node that does not know the request closes the connection.
+        _ => client.node_links(slot, timeout).await.ok(),
+    };
+    let (status, extra) = (status.ok(), extra.ok());
+    Ok(Probe { status, links, extra })
 }
 
 impl ReportedNode {
@@ -41,17 +71,15 @@ impl ReportedNode {
 impl Connectivity {
     /// Combines the reports. What a node says about itself takes precedence over what others relay.
     pub(crate) fn new(reports: &[NodeReport<'_>]) -> Self {
-        let own = reports.iter().filter_map(|report| report.table?.get(report.slot));
-        let relayed = reports
-            .iter()
-            .filter_map(|report| report.table)
-            .flat_map(LinkTable::nodes);
-        let table: LinkTable = own.chain(relayed).collect();
-        let nodes = reports.iter().map(|report| ReportedNode {
-            slot: report.slot,
-            name: report.name.to_owned(),
-            links: table.get(report.slot).cloned(),
-            is_running: table.get(report.slot).is_some() || table.is_reached(report.slot),
+        let reports = reports.iter().copied();
+        let own = reports.clone().filter_map(|(slot, _, table)| table?.get(slot));
+        let relayed = reports.clone().filter_map(|(.., table)| table);
+        let table: LinkTable = own.chain(relayed.flat_map(LinkTable::nodes)).collect();
+        let nodes = reports.map(|(slot, name, _)| ReportedNode {
+            slot,
+            name: name.to_owned(),
+            links: table.get(slot).cloned(),
+            is_running: table.get(slot).is_some() || table.is_reached(slot),
         });
         Self { nodes: nodes.collect() }
     }
@@ -116,12 +144,12 @@ impl Connectivity {
     }
 
     /// Adds the fields `engine` and `reaches` to the JSON object of a node.
-    pub(crate) fn extend_json(&self, slot: Slot, mut node: Value) -> Value {
-        if let Some(fields) = node.as_object_mut() {
-            fields.insert("engine".to_owned(), json!(self.engine(slot).map(OrderingEngine::name)));
-            fields.insert("reaches".to_owned(), json!(self.reaches(slot)));
-        }
-        node
+    pub(crate) fn extend_json(&self, slot: Slot, node: Value) -> Value {
+        let engine = self.engine(slot).map(OrderingEngine::name);
+        with_fields(
+            node,
+            [("engine", json!(engine)), ("reaches", json!(self.reaches(slot)))],
+        )
     }
 
     /// The state of the links in a few words, or `None` if fewer than two nodes are running.
@@ -202,11 +230,9 @@ pub(crate) mod tests {
     fn from_entries(entries: &[Option<NodeLinks>]) -> Connectivity {
         let table: LinkTable = entries.iter().flatten().collect();
         let names: Vec<(u32, String)> = (1..).zip(entries).map(|(slot, _)| (slot, format!("n{slot}"))).collect();
-        let reports = names.iter().map(|(slot, name)| NodeReport {
-            slot: Slot(*slot),
-            name,
-            table: (*slot == 1).then_some(&table),
-        });
+        let reports = names
+            .iter()
+            .map(|(slot, name)| (Slot(*slot), name.as_str(), (*slot == 1).then_some(&table)));
         Connectivity::new(&Vec::from_iter(reports))
     }
 

@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use quipu_client::Client;
-use quipu_client::protocol::{RequestBody, ResponseBody, Unavailable};
+use quipu_client::protocol::Unavailable;
+use quipu_client::{Client, ReadError};
 use quipu_crypto::hash::Hash;
+use quipu_crypto::id::Height;
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::membership::{Membership, MembershipRecord};
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// The active membership, as executed by a node.
 #[derive(Clone, Debug)]
@@ -18,6 +19,15 @@ pub(crate) struct FetchedMembership {
     /// The block that contains the membership.
     pub(crate) block: Block,
     pub(crate) membership: Membership,
+}
+
+/// The height of the membership block before the one in `block`. `None` for the genesis.
+pub(super) fn previous_height(block: &Block) -> Option<Height> {
+    let Items::Membership(record) = &block.body().items else {
+        return None;
+    };
+    // Heights must decrease, so that a faulty node cannot cause an endless loop.
+    record.before().filter(|before| *before < block.header().height)
 }
 
 impl FetchedMembership {
@@ -34,19 +44,13 @@ impl FetchedMembership {
 
     /// Reads the active membership from any node.
     pub(crate) async fn read(client: &Client, timeout: Duration) -> Result<Self, CliError> {
-        let response = match client.call(RequestBody::Membership, timeout).await? {
-            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
-            response => response,
-        };
-        let (executed, _) = crate::rpc::block::decode_block_response(response)?;
-        let executed = executed.ok_or_else(|| CliError::general("protocol", "the node has no membership"))?;
-        Self::from_block(executed.block)
+        Self::from_block(client.reader(timeout).membership_block().await?)
     }
 
     /// Connects to the network given on the command line and reads its membership.
     pub(crate) fn fetch(global: &GlobalArgs, identity: &IdentityArgs) -> Result<Self, CliError> {
         let session = Session::open(global, identity)?;
-        session.run(Self::read(&session.client, global.timeout.unwrap_or(READ_TIMEOUT)))
+        session.run(Self::read(&session.client, session.read_timeout()))
     }
 
     /// Returns the active membership and a client for its nodes. If no node responds within `timeout`, returns the
@@ -67,23 +71,13 @@ impl FetchedMembership {
 
     /// Reads the membership before this one. `None` for the genesis.
     pub(crate) async fn previous(&self, client: &Client, timeout: Duration) -> Result<Option<Self>, CliError> {
-        let Items::Membership(record) = &self.block.body().items else {
+        let Some(height) = previous_height(&self.block) else {
             return Ok(None);
         };
-        // Heights must decrease, so that a faulty node cannot cause an endless loop.
-        let Some(height) = record.before().filter(|before| *before < self.block.header().height) else {
-            return Ok(None);
-        };
-        let response = match client
-            .call(RequestBody::Block { height: Some(height) }, timeout)
-            .await?
-        {
-            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
-            response => response,
-        };
-        let (executed, _) = crate::rpc::block::decode_block_response(response)?;
-        let missing = || Unavailable::NotKnownHere { from: height.next() };
-        Self::from_block(executed.ok_or_else(missing)?.block).map(Some)
+        match client.reader(timeout).block(height).await {
+            Err(ReadError::NotExecuted { .. }) => Err(Unavailable::NotKnownHere { from: height.next() }.into()),
+            recorded => Self::from_block(recorded?.block().clone()).map(Some),
+        }
     }
 
     /// Whether this membership or an earlier one satisfies `test`.

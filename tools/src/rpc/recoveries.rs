@@ -3,50 +3,28 @@
 //!
 //! The text output of a chain without recoveries has no additional line.
 
-use std::time::Duration;
-
-use quipu_client::Client;
-use quipu_client::protocol::RequestBody;
-use quipu_crypto::id::Height;
-use quipu_ledger::block::{Block, Items};
+use quipu_client::{ReadError, Reader};
+use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::recovery::RecoverySummary;
 use serde_json::{Value, json};
 
 use crate::error::CliError;
 use crate::output::format::time_text;
+use crate::rpc::membership::previous_height;
 
-/// Returns the recoveries up to the membership block at `height`, oldest first, by following the membership blocks
-/// backwards.
-pub(crate) async fn fetch_recoveries(
-    client: &Client,
-    height: Height,
-    timeout: Duration,
-) -> Result<Vec<RecoverySummary>, CliError> {
-    let mut recoveries = Vec::new();
-    let mut next = Some(height);
+/// Returns the recoveries up to `recorded`, oldest first, by following the membership blocks backwards.
+pub(crate) async fn up_to(reader: &Reader, recorded: &RecordedBlock) -> Result<Vec<RecoverySummary>, CliError> {
+    let (mut recoveries, mut next) = (Vec::new(), Some(recorded.block().header().membership));
     while let Some(height) = next {
-        let response = client
-            .call(RequestBody::Block { height: Some(height) }, timeout)
-            .await?;
-        let Some(block) = crate::rpc::block::decode_block_response(response)?
-            .0
-            .map(|executed| executed.block)
-        else {
-            break;
+        let membership = match reader.block(height).await {
+            Err(ReadError::NotExecuted { .. }) => break,
+            read => read?,
         };
-        recoveries.extend(RecoverySummary::of(&block));
-        // Heights must decrease, so that a faulty node cannot cause an endless loop.
-        next = previous_membership_height(&block).filter(|before| *before < height);
+        recoveries.extend(RecoverySummary::of(membership.block()));
+        next = previous_height(membership.block());
     }
     recoveries.reverse();
     Ok(recoveries)
-}
-
-fn previous_membership_height(block: &Block) -> Option<Height> {
-    match &block.body().items {
-        Items::Membership(record) => record.before(),
-        Items::Votes(_) | Items::Transactions(_) => None,
-    }
 }
 
 pub(crate) fn to_json(recoveries: &[RecoverySummary]) -> Value {

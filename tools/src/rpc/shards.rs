@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_client::ReadOptions;
 use quipu_client::linked::{Ledger, Ledgers, LinkedError, Shards};
-use quipu_client::protocol::{Consistency, Entry, RequestBody, ResponseBody};
+use quipu_client::protocol::{Consistency, Entry};
+use quipu_client::{Lookup, ReadOptions};
 use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::shard::{RING_PREFIX, Ring};
@@ -19,7 +19,7 @@ use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::with_fields;
-use crate::session::{Session, block_on, unexpected_response};
+use crate::session::{Session, block_on};
 
 /// The most sharded namespaces whose shards are searched for a transaction.
 const MAX_RINGS: usize = 1000;
@@ -89,17 +89,13 @@ pub(crate) async fn find_shards(
     consistency: Consistency,
     timeout: Duration,
 ) -> Result<Option<Shards>, CliError> {
-    let request = RequestBody::Get {
-        namespace: system_namespace(),
-        key: Ring::key(namespace),
-        at: None,
-        consistency,
-    };
-    let ring = match ledgers.first().client.call(request, timeout).await? {
-        ResponseBody::Value { entry, .. } => entry.and_then(|entry| decode_ring(&entry, ledgers.first())),
-        ResponseBody::Unavailable(cause) => return Err(cause.into()),
-        other => return Err(unexpected_response(&other)),
-    };
+    let (first, system, key) = (ledgers.first(), system_namespace(), Ring::key(namespace));
+    let (entry, _) = first
+        .client
+        .reader(timeout)
+        .get_at(&system, &key, None, consistency)
+        .await?;
+    let ring = entry.and_then(|entry| decode_ring(&entry, first));
     Ok(ring.map(|ring| Shards::new(ledgers.clone(), namespace.clone(), ring)))
 }
 
@@ -170,7 +166,7 @@ impl Rings {
     }
 
     /// Looks a transaction up on every shard but the first ledger. Returns the shard that has executed it or, failing
-    /// that, one that still can, with its response.
+    /// that, one that still can, with what it reports.
     ///
     /// Fails if no shard has executed it and one does not respond. A removed shard may have been shut down, so it gets
     /// only a warning, unless the caller asks with `expires_at` whether the transaction can never be executed.
@@ -179,36 +175,30 @@ impl Rings {
         ledgers: &Ledgers,
         (id, expires_at): (TransactionId, Option<TimeMs>),
         output: Output,
-    ) -> Result<Option<(Ledger, ResponseBody)>, CliError> {
+    ) -> Result<Option<(Ledger, Lookup)>, CliError> {
         let (mut lookups, first) = (JoinSet::new(), ledgers.first().network());
         for network in self.networks().into_iter().filter(|network| *network != first) {
-            let (ledgers, request) = (ledgers.clone(), RequestBody::Lookup { id, expires_at });
-            lookups.spawn(async move { (network, call(&ledgers, network, request).await) });
+            let ledgers = ledgers.clone();
+            let lookup = async move {
+                let ledger = ledgers.get(network).await?;
+                match ledger.reader().lookup(id, expires_at).await {
+                    Ok(found) => Ok((ledger, found)),
+                    Err(error) => Err(LinkedError::Read(ledger.name, error)),
+                }
+            };
+            lookups.spawn(async move { (network, lookup.await) });
         }
         let is_current = |network| self.0.iter().any(|(_, ring)| ring.ledgers.contains(&network));
         let (mut possible, mut failure) = (None, None);
         while let Some(joined) = lookups.join_next().await {
             match joined.map_err(|error| CliError::general("internal", error))? {
-                (_, Ok(found @ (_, ResponseBody::Executed(_)))) => return Ok(Some(found)),
-                (_, Ok(found @ (_, ResponseBody::Possible { .. }))) => possible = Some(found),
+                (_, Ok(found @ (_, Lookup::Executed(_)))) => return Ok(Some(found)),
+                (_, Ok(found @ (_, Lookup::Possible { .. }))) => possible = Some(found),
                 (_, Ok(_)) => {}
                 (network, Err(error)) if expires_at.is_some() || is_current(network) => failure = Some(error),
                 (_, Err(error)) => output.note(format_args!("warning: a removed shard was not searched: {error}")),
             }
         }
         failure.map_or(Ok(possible), |error| Err(error.into()))
-    }
-}
-
-async fn call(
-    ledgers: &Ledgers,
-    network: NetworkId,
-    request: RequestBody,
-) -> Result<(Ledger, ResponseBody), LinkedError> {
-    let ledger = ledgers.get(network).await?;
-    match ledger.client.call(request, ledger.timeout).await {
-        Ok(ResponseBody::Unavailable(cause)) => Err(LinkedError::Read(ledger.name, cause.into())),
-        Ok(response) => Ok((ledger, response)),
-        Err(error) => Err(LinkedError::Read(ledger.name, error.into())),
     }
 }

@@ -49,10 +49,10 @@ pub(crate) struct ChainSource {
     name: String,
     network: NetworkId,
     last: BlockId,
-    reader: Reader,
+    reader: Origin,
 }
 
-enum Reader {
+enum Origin {
     Node(Box<NodeSource>),
     /// A copy, or the temporary store of an export.
     Store(Box<ExportSource>),
@@ -113,7 +113,7 @@ impl ChainSource {
             name: archive.to_string(),
             network: archive.network(),
             last: archive.segment(last)?.block(last)?.block().id(),
-            reader: Reader::Archive(archive),
+            reader: Origin::Archive(archive),
         })
     }
 
@@ -129,8 +129,8 @@ impl ChainSource {
     /// The number of committed blocks after [`Self::last`]. A copy has them if its node stopped before executing them.
     pub(crate) fn not_executed(&self) -> u64 {
         match &self.reader {
-            Reader::Store(store) => store.committed().since(self.last.height),
-            Reader::Node(_) | Reader::Archive(_) => 0,
+            Origin::Store(store) => store.committed().since(self.last.height),
+            Origin::Node(_) | Origin::Archive(_) => 0,
         }
     }
 
@@ -141,9 +141,9 @@ impl ChainSource {
     ) -> Result<impl Iterator<Item = Result<SourceBlock, CliError>> + '_, CliError> {
         let blocks: Blocks<'_> = match &self.reader {
             _ if from > self.last.height => Box::new(std::iter::empty()),
-            Reader::Node(node) => Box::new(node.blocks(from)),
-            Reader::Store(store) => Box::new(copy::blocks(store, from)),
-            Reader::Archive(archive) => archive_blocks(archive, from, self.last.height)?,
+            Origin::Node(node) => Box::new(node.blocks(from)),
+            Origin::Store(store) => Box::new(copy::blocks(store, from)),
+            Origin::Archive(archive) => archive_blocks(archive, from, self.last.height)?,
         };
         let mut expected: (Height, Option<Hash>) = (from, None);
         Ok(blocks.map(move |block| {

@@ -39,7 +39,7 @@ use crate::rpc::queried_node::RemoteAccess;
 use crate::rpc::recoveries;
 use crate::session::archive::ArchiveAccess;
 use crate::session::ledgers::ledger_name;
-use crate::session::{CLIENT_KEY_FILE, missing_key_error, read_genesis};
+use crate::session::{CLIENT_KEY_FILE, read_genesis};
 
 /// Verify a stopped node, a copy, an export or an archive, verify a running node's chain, or compare two of these.
 #[derive(Args, Debug)]
@@ -304,12 +304,8 @@ impl Verify {
 
     /// The settings for querying running nodes. Uses `--key`, or else the `client.key` next to the genesis file.
     fn remote_access(&self, check: &VerifyOptionArgs, global: &GlobalArgs) -> Result<RemoteAccess, CliError> {
-        let given = self.identity.key.clone().filter(|path| !path.as_os_str().is_empty());
         let default_key = check.against.genesis.with_file_name(CLIENT_KEY_FILE);
-        let key = given
-            .or_else(|| default_key.is_file().then_some(default_key))
-            .ok_or_else(missing_key_error)?;
-        RemoteAccess::new(&key, global)
+        RemoteAccess::new(&self.identity, [default_key], global)
     }
 }
 

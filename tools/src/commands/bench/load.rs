@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quipu_client::Client;
-use quipu_client::protocol::{Consistency, Entry, Rejection, RequestBody, ResponseBody, TransactionStatus};
+use quipu_client::protocol::{Consistency, Entry, Rejection, ResponseBody, TransactionStatus};
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::clock;
@@ -30,7 +30,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::rpc::submit::{FinalStatus, submit_until_final};
-use crate::session::{READ_TIMEOUT, unexpected_response};
+use crate::session::READ_TIMEOUT;
 
 /// How long a sender waits if no signed transaction is ready.
 const UNDERRUN_SLEEP: Duration = Duration::from_millis(1);
@@ -94,8 +94,8 @@ impl LoadGenerator {
         let stats = Mutex::new(BenchStats::new()?);
         for client in &self.connections {
             // The first response names the leader, and the second request connects to it.
-            client.call(RequestBody::Status, READ_TIMEOUT).await?;
-            client.call(RequestBody::Status, READ_TIMEOUT).await?;
+            client.reader(READ_TIMEOUT).status().await?;
+            client.reader(READ_TIMEOUT).status().await?;
         }
         let (started_ms, stolen_before) = (clock::wall().get(), process::steal_time());
         let shared = Arc::new(RunState {
@@ -280,17 +280,8 @@ impl RunState {
     }
 
     async fn read(&self, client: &Client, key: Vec<u8>) -> Result<Option<Entry>, CliError> {
-        let request = RequestBody::Get {
-            namespace: self.load.plan.namespace.clone(),
-            key,
-            at: None,
-            consistency: self.load.consistency,
-        };
-        match client.call(request, self.load.timeout).await? {
-            ResponseBody::Value { entry, .. } => Ok(entry),
-            ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
-            other => Err(unexpected_response(&other)),
-        }
+        let (reader, namespace) = (client.reader(self.load.timeout), &self.load.plan.namespace);
+        Ok(reader.get_at(namespace, &key, None, self.load.consistency).await?.0)
     }
 
     /// Sends a transaction until its outcome is known. After a busy response, it retries only if `retry_if_busy` is

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use quipu_client::Client;
+use quipu_client::protocol::NodeMetrics;
 use quipu_client::protocol::metrics::{LatencyHistogramSample, ProcessUsage, StageLatencySample, ThreadUsage};
-use quipu_client::protocol::{NodeMetrics, RequestBody, ResponseBody};
 use quipu_crypto::id::Slot;
 use serde_json::{Value, json};
 
@@ -40,10 +40,8 @@ pub(super) struct Executed {
 pub(super) async fn sample(client: &Client, nodes: &[(Slot, String)]) -> ResourceSample {
     let mut readings = Vec::new();
     for (slot, name) in nodes {
-        if let Ok(ResponseBody::Measures(metrics)) =
-            client.call_node(*slot, RequestBody::Measures, METRICS_TIMEOUT).await
-        {
-            readings.push((name.clone(), *metrics));
+        if let Ok(metrics) = client.reader(METRICS_TIMEOUT).node(*slot).metrics().await {
+            readings.push((name.clone(), metrics));
         }
     }
     ResourceSample {
@@ -240,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_there_before_the_run_does_not_count() {
+    fn usage_from_before_the_run_is_not_counted() {
         let stages = PipelineLatencies::default();
         let used = |ms: u64, written: u64| ProcessUsage {
             user_ms: ms,

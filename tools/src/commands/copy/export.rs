@@ -12,6 +12,7 @@ use std::{fs, io};
 
 use clap::{Args, ValueEnum};
 use quipu_crypto::id::{BlockId, Height};
+use quipu_ledger::block::Block;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::export::ExportWriter;
 use quipu_ledger::result::Outcome;
@@ -26,7 +27,6 @@ use crate::commands::audit::source::{SourceArgs, SourceBlock, check_network, ope
 use crate::error::CliError;
 use crate::output::progress::Progress;
 use crate::output::{self, Output};
-use crate::rpc::block::BlockWithOutcomes;
 use crate::session::ledgers::shard_dirs;
 use crate::session::read_genesis;
 
@@ -60,7 +60,7 @@ enum ExportFormat {
 }
 
 /// A block with the outcomes that the format needs, and its certificate if no later block may carry it.
-type ExportedBlock = (BlockWithOutcomes, Option<Certificate>);
+type ExportedBlock = (Block, Vec<Outcome>, Option<Certificate>);
 
 /// An export in progress.
 enum ExportFileWriter {
@@ -89,8 +89,7 @@ impl Export {
         };
         let source = self.access.open(name, global, output)?;
         let convert = |SourceBlock { recorded, certificate }| {
-            let (block, outcomes) = (recorded.block().clone(), recorded.outcomes().to_vec());
-            (BlockWithOutcomes { block, outcomes }, certificate)
+            (recorded.block().clone(), recorded.outcomes().to_vec(), certificate)
         };
         let blocks = source.blocks(Height::ZERO)?.map(|read| read.map(convert));
         self.write(blocks, source.last(), sink, output)
@@ -109,7 +108,7 @@ impl Export {
             } else {
                 Vec::new()
             };
-            Ok((BlockWithOutcomes { block, outcomes }, certificate.cloned()))
+            Ok((block, outcomes, certificate.cloned()))
         });
         self.write(blocks.map(|read| read.map_err(read_error)), chain.last(), sink, output)
     }
@@ -130,16 +129,14 @@ impl Export {
         let mut export = ExportFileWriter::new(self.format, sink).map_err(write_error)?;
         let (mut transactions, mut is_shard) = (0_u64, false);
         for exported in blocks {
-            let (executed, certificate) = exported?;
-            let block = &executed.block;
+            let (block, outcomes, certificate) = exported?;
             let count = u64::try_from(block.transactions().len()).unwrap_or(u64::MAX);
             transactions = transactions.saturating_add(count);
-            let mut outcomes = block.transactions().iter().zip(&executed.outcomes);
-            is_shard |=
-                outcomes.any(|(transaction, outcome)| *outcome == Outcome::Applied && is_shard_request(transaction));
+            let mut executed = block.transactions().iter().zip(&outcomes);
+            is_shard |= executed.any(|(signed, outcome)| *outcome == Outcome::Applied && is_shard_request(signed));
             match &mut export {
-                ExportFileWriter::Blocks(writer) => writer.put(block, certificate.as_ref()),
-                ExportFileWriter::Ndjson(sink) => ndjson::write(&executed, sink),
+                ExportFileWriter::Blocks(writer) => writer.put(&block, certificate.as_ref()),
+                ExportFileWriter::Ndjson(sink) => ndjson::write(&block, &outcomes, sink),
             }
             .map_err(write_error)?;
             progress.set(block.header().height.next().get(), last.height.next().get());

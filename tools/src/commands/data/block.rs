@@ -1,17 +1,17 @@
 //! `block show`: prints a block and its transactions.
 
 use clap::{Args, Subcommand};
-use quipu_client::protocol::RequestBody;
+use quipu_client::ReadError;
 use quipu_crypto::id::Height;
 
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
-use crate::rpc::block::decode_block_response;
+use crate::rpc::block::{detailed_json, header_text, transaction_lines};
 use crate::rpc::origin::fetch::OriginFetcher;
 use crate::rpc::recoveries;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// Inspect blocks.
 #[derive(Debug, Subcommand)]
@@ -33,35 +33,32 @@ pub(crate) struct Show {
 
 impl BlockCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        match self {
-            Self::Show(show) => show.run(global, output),
-        }
+        let Self::Show(show) = self;
+        show.run(global, output)
     }
 }
 
 impl Show {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
-        let request = RequestBody::Block { height: self.height };
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-        let (executed, origins, recoveries) = session.run(async {
-            let (executed, last) = decode_block_response(session.call(request, timeout).await?)?;
-            let Some(executed) = executed else {
-                let height = self.height.unwrap_or(last);
-                let text = format!("block {height} is not executed yet; the last executed block is {last}");
-                return Err(
-                    CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu watch` waits for new blocks")
-                );
+        let reader = session.reader();
+        session.run(async {
+            let recorded = match self.height {
+                Some(height) => reader.block(height).await,
+                None => reader.last_block().await,
             };
-            let origins = OriginFetcher::new(&session, timeout).of_block(&executed).await?;
-            let recoveries =
-                recoveries::fetch_recoveries(&session.client, executed.block.header().membership, timeout).await?;
-            Ok((executed, origins, recoveries))
-        })?;
-        let json = with_fields(
-            executed.detailed_json(&origins),
-            [("recoveries", recoveries::to_json(&recoveries))],
-        );
-        output.data(&json, executed.text(&origins) + &recoveries::lines(&recoveries))
+            let recorded = recorded.map_err(|error| match error {
+                ReadError::NotExecuted { .. } => CliError::from(error).hint("`quipu watch` waits for new blocks"),
+                error => error.into(),
+            })?;
+            let origins = OriginFetcher::new(&session, reader.timeout())
+                .of_block(recorded.block())
+                .await?;
+            let recoveries = recoveries::up_to(&reader, &recorded).await?;
+            let json = detailed_json(&recorded, &origins);
+            let text = header_text(recorded.block()) + &transaction_lines(&recorded, &origins);
+            let json = with_fields(json, [("recoveries", recoveries::to_json(&recoveries))]);
+            output.data(&json, text + &recoveries::lines(&recoveries))
+        })
     }
 }

@@ -5,7 +5,7 @@ mod namespace;
 use clap::Args;
 use quipu_client::ReadError;
 use quipu_client::linked::{Ledger, LinkedError, Shards};
-use quipu_client::protocol::{Consistency, Entry, RequestBody, ResponseBody};
+use quipu_client::protocol::{Consistency, Entry};
 use quipu_crypto::id::Height;
 use quipu_ledger::display;
 use quipu_ledger::limits::MAX_SHARDED_KEY_BYTES;
@@ -23,7 +23,7 @@ use crate::output::Output;
 use crate::output::format::{bytes_json, read_bytes, to_json, with_fields};
 use crate::rpc::locks::LockHolder;
 use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_shard};
-use crate::session::{READ_TIMEOUT, Session, unexpected_response};
+use crate::session::{READ_TIMEOUT, Session};
 
 /// Read the value of a key.
 #[derive(Args, Debug)]
@@ -60,8 +60,7 @@ impl Get {
         let session = Session::open(global, &self.reading.identity)?;
         let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         let found = run_with_ledgers(&session, global, timeout, async |ledgers| {
-            let found = match unless_sharded(ledgers, namespace, consistency, self.find(&session, global, &key)).await?
-            {
+            let found = match unless_sharded(ledgers, namespace, consistency, self.find(&session, &key)).await? {
                 Routed::Ordinary(found) => found,
                 Routed::Sharded(shards) => self.find_on_shard(&shards, global, &key).await?,
             };
@@ -116,11 +115,13 @@ impl Get {
     }
 
     /// Reads the key and its lock on the given ledger.
-    async fn find(&self, session: &Session, global: &GlobalArgs, key: &[u8]) -> Result<Found, CliError> {
-        let state_key = StateKey::new(&self.reading.namespace, key);
+    async fn find(&self, session: &Session, key: &[u8]) -> Result<Found, CliError> {
+        let (namespace, consistency) = (&self.reading.namespace, self.reading.consistency.into());
+        let state_key = StateKey::new(namespace, key);
         let value = async {
             if !self.proving.proof {
-                let (entry, height) = self.read(session, global, key.to_vec()).await?;
+                let read = session.reader().get_at(namespace, key, self.at, consistency).await;
+                let (entry, height) = read.map_err(|error| read_error(error, self.at))?;
                 return Ok::<_, CliError>((entry, height, None));
             }
             let (context, query) = ((session, &self.reading), StateQuery::Key(state_key.clone()));
@@ -128,10 +129,7 @@ impl Get {
             let entry = proven.state.entries.first().cloned().map(Entry::from);
             Ok((entry, proven.state.height, Some(proven)))
         };
-        let (moment, timeout) = (
-            (self.at, self.reading.consistency.into()),
-            global.timeout.unwrap_or(READ_TIMEOUT),
-        );
+        let (moment, timeout) = ((self.at, consistency), session.read_timeout());
         let holder = async { Ok(LockHolder::read(&session.client, &state_key, moment, timeout).await) };
         let ((entry, height, proven), holder) = tokio::try_join!(value, holder)?;
         Ok(Found {
@@ -166,27 +164,6 @@ impl Get {
             shard: Some(ledger.name),
         })
     }
-
-    /// Reads the key without a proof. Returns its entry, if any, and the height of the state that was read.
-    async fn read(
-        &self,
-        session: &Session,
-        global: &GlobalArgs,
-        key: Vec<u8>,
-    ) -> Result<(Option<Entry>, Height), CliError> {
-        let request = RequestBody::Get {
-            namespace: self.reading.namespace.clone(),
-            key,
-            at: self.at,
-            consistency: self.reading.consistency.into(),
-        };
-        match session.call(request, global.timeout.unwrap_or(READ_TIMEOUT)).await {
-            Ok(ResponseBody::Value { entry, height }) => Ok((entry, height)),
-            Ok(other) => Err(unexpected_response(&other)),
-            Err(failure) if failure.code == "invalid" && self.at.is_some() => Err(future_height_error(&failure)),
-            Err(failure) => Err(failure),
-        }
-    }
 }
 
 /// Reads a key of a sharded namespace. Also returns its shard, and the height there. `at` is a height of the shard
@@ -209,11 +186,16 @@ pub(super) async fn read_on_shard(
             CliError::new(ExitKind::NotFound, "not_found", text)
                 .hint("`quipu history` shows the versions of a key on all shards")
         }
-        error => match CliError::from(error) {
-            failure if failure.code == "invalid" => future_height_error(&failure),
-            failure => failure,
-        },
+        error => read_error(error, at),
     })
+}
+
+/// The error of a read at the height `at`, which the node may not have reached.
+fn read_error(error: impl Into<CliError>, at: Option<Height>) -> CliError {
+    match error.into() {
+        failure if failure.code == "invalid" && at.is_some() => future_height_error(&failure),
+        failure => failure,
+    }
 }
 
 /// Converts the node's rejection of an `--at` height that it has not executed into a "not found" error.

@@ -2,16 +2,18 @@
 //!
 //! No block is skipped or repeated, even across node failures, partitions and leader changes.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
-use quipu_client::protocol::RequestBody;
+use quipu_client::ReadError;
+use quipu_client::linked::Backoff;
+use quipu_client::protocol::Consistency;
 use quipu_crypto::id::Height;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
-use crate::rpc::block::BlockWithOutcomes;
+use crate::rpc::block::{block_line, detailed_json, transaction_lines};
 use crate::rpc::origin::fetch::OriginFetcher;
 use crate::rpc::shards::note_one_shard;
 use crate::session::Session;
@@ -20,6 +22,8 @@ use crate::session::Session;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of one request. A node responds to `Await` within 5 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// How many blocks are requested at once. On a slow link, all of them must arrive within the timeout of a request.
+const BLOCKS_IN_FLIGHT: usize = 4;
 /// Timeout of the search for a node that follows the chain.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -53,73 +57,77 @@ impl Watch {
     }
 
     async fn follow(&self, session: &Session, retry_timeout: Duration, output: Output) -> Result<(), CliError> {
-        let (mut shown, mut fetcher) = (0, OriginFetcher::new(session, retry_timeout));
+        let reader = session.client.reader(REQUEST_TIMEOUT.min(retry_timeout));
+        let last_height = async || retry(retry_timeout, async || reader.height(Consistency::Local).await).await;
+        let mut fetcher = OriginFetcher::new(session, retry_timeout);
         // A node that is cut off from the majority would report a wrong end of the chain.
         let check_timeout = CHECK_TIMEOUT.min(retry_timeout);
         let (mut is_current, mut has_warned) = (session.client.find_current_node(check_timeout).await, false);
         let mut next = match self.from {
             Some(height) => height,
-            None => fetch_block(session, None, retry_timeout).await?.1.next(),
+            None => last_height().await?.next(),
         };
-        while self.limit.is_none_or(|limit| shown < limit) {
-            let (block, last) = fetch_block(session, Some(next), retry_timeout).await?;
+        let end = self.limit.map(|limit| next.plus(limit));
+        while end.is_none_or(|end| next < end) {
+            let last = last_height().await?;
             if !is_current && !has_warned {
                 output.note("warning: no node confirms that it has the newest block; see `quipu network status`");
             }
             has_warned = !is_current;
-            if let Some(executed) = block {
-                let origins = fetcher.of_block(&executed).await?;
-                if output.is_json() {
-                    output.line(executed.detailed_json(&origins))
-                } else if self.transactions {
-                    output.line(executed.line(&[]) + &executed.transaction_lines(&origins))
-                } else {
-                    output.line(executed.line(&origins))
-                }?;
-                shown = shown.saturating_add(1);
-                next = next.next();
-            } else if self.once && last < next {
-                return Ok(());
-            } else {
+            if last < next && self.once {
+                break;
+            } else if last < next {
                 is_current =
                     wait_for_block(session, next).await || session.client.find_current_node(check_timeout).await;
+                continue;
+            }
+            let last = end.and_then(Height::previous).map_or(last, |wanted| wanted.min(last));
+            let mut blocks = reader.blocks(next..=last).with_window(BLOCKS_IN_FLIGHT);
+            while let Some(mut fetched) = blocks.next().await {
+                if fetched.is_err() {
+                    fetched = retry(retry_timeout, async || reader.block(next).await).await;
+                }
+                // After a failover, the responding node may lag.
+                if let Err(ReadError::NotExecuted { .. }) = fetched {
+                    break;
+                }
+                let recorded = fetched?;
+                let origins = fetcher.of_block(recorded.block()).await?;
+                if output.is_json() {
+                    output.line(detailed_json(&recorded, &origins))
+                } else if self.transactions {
+                    output.line(block_line(&recorded, &[]) + &transaction_lines(&recorded, &origins))
+                } else {
+                    output.line(block_line(&recorded, &origins))
+                }?;
+                next = next.next();
             }
         }
         Ok(())
     }
 }
 
-/// Fetches a block and the last executed height, retrying for up to `retry_timeout` while the network is unavailable.
-async fn fetch_block(
-    session: &Session,
-    height: Option<Height>,
-    retry_timeout: Duration,
-) -> Result<(Option<BlockWithOutcomes>, Height), CliError> {
-    let started = Instant::now();
+/// Repeats `read` for up to `timeout` while the network is unavailable.
+async fn retry<T>(timeout: Duration, read: impl AsyncFn() -> Result<T, ReadError>) -> Result<T, ReadError> {
+    let mut backoff = Backoff::new(timeout);
     loop {
-        match session
-            .call(RequestBody::Block { height }, REQUEST_TIMEOUT.min(retry_timeout))
-            .await
-        {
-            Ok(response) => return crate::rpc::block::decode_block_response(response),
-            Err(failure) if failure.exit == ExitKind::Unavailable && started.elapsed() < retry_timeout => {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-            }
-            Err(failure) => return Err(failure),
+        match read().await {
+            Err(error) if CliError::from(error.clone()).exit == ExitKind::Unavailable && backoff.wait().await => {}
+            result => return result,
         }
     }
 }
 
 /// Waits for one long poll, and returns whether the node has executed `next`.
 async fn wait_for_block(session: &Session, next: Height) -> bool {
-    let after = next.previous().unwrap_or_default();
-    let response = session.call(RequestBody::Await { after }, REQUEST_TIMEOUT).await;
+    let (reader, after) = (
+        session.client.reader(REQUEST_TIMEOUT),
+        next.previous().unwrap_or_default(),
+    );
+    let has_block = reader.await_block(after).await.is_ok_and(|last| last >= next);
     // Pause to avoid a busy loop if a lagging node responds immediately or the request fails. The caller retries.
-    let is_lagging = response
-        .and_then(crate::rpc::block::decode_block_response)
-        .map_or(true, |(_, last)| last < next);
-    if is_lagging {
+    if !has_block {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    !is_lagging
+    has_block
 }

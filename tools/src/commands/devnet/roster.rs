@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quipu_client::Client;
-use quipu_client::protocol::RequestBody;
 use quipu_crypto::id::{Height, Incarnation, Slot};
 use quipu_genesis::{Genesis, NodeFile};
 use quipu_ledger::atomic_file::{self, WriteOptions};
@@ -19,7 +18,6 @@ use super::paths::{Devnet, DevnetNode, LOCK_FILE};
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::rpc::block::decode_block_response;
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::recorded_nodes::{MEMBERSHIP_FILE, node_dirs};
 use crate::session::{GENESIS_FILE, READ_TIMEOUT};
@@ -77,18 +75,12 @@ pub(super) async fn fetch_changed(
     client: &Client,
     (executed, slot): (Height, Slot),
 ) -> Option<FetchedMembership> {
-    let block = async |height| {
-        let response = client
-            .call_node(slot, RequestBody::Block { height: Some(height) }, BLOCK_TIMEOUT)
-            .await
-            .ok()?;
-        Some(decode_block_response(response).ok()?.0?.block)
-    };
-    let height = block(executed).await?.header().membership;
+    let reader = client.reader(BLOCK_TIMEOUT).node(slot);
+    let height = reader.block(executed).await.ok()?.block().header().membership;
     if height <= devnet.current.block.header().height {
         return None;
     }
-    let later = FetchedMembership::from_block(block(height).await?).ok()?;
+    let later = FetchedMembership::from_block(reader.block(height).await.ok()?.block().clone()).ok()?;
     let (old, new) = (&devnet.current.membership, &later.membership);
     (old.nodes != new.nodes || old.outgoing != new.outgoing).then_some(later)
 }

@@ -6,10 +6,9 @@
 use std::time::Duration;
 
 use comfy_table::Table;
+use futures_util::future::try_join_all;
 use quipu_client::Client;
-use quipu_client::protocol::{
-    ClockStatus, DiskStatus, LinkTable, MisbehavingNode, NodeStatus, RequestBody, ResponseBody, SyncProgress,
-};
+use quipu_client::protocol::{ClockStatus, DiskStatus, LinkTable, MisbehavingNode, NodeStatus, SyncProgress};
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Node;
@@ -26,7 +25,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{pick, with_fields};
 use crate::output::table::table;
-use crate::rpc::connectivity::{Connectivity, NodeReport};
+use crate::rpc::connectivity::{Connectivity, Probe, probe};
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::recoveries;
 use crate::session::Session;
@@ -184,11 +183,9 @@ impl NetworkOverview {
             self.add_remote(&membership.nodes);
             let result = self.query_nodes_within(&client, session.timeout).await;
             // Forced recoveries qualify the certified heights. They are omitted if no node responds.
-            if let Ok(response) = client.call(RequestBody::Block { height: None }, timeout).await
-                && let Ok((Some(last), _)) = crate::rpc::block::decode_block_response(response)
-            {
-                let found = recoveries::fetch_recoveries(&client, last.block.header().membership, timeout).await;
-                self.recoveries = found.unwrap_or_default();
+            let reader = client.reader(timeout);
+            if let Ok(last) = reader.last_block().await {
+                self.recoveries = recoveries::up_to(&reader, &last).await.unwrap_or_default();
             }
             client.close().await;
             result.map(|()| self)
@@ -202,42 +199,22 @@ impl NetworkOverview {
     }
 
     async fn query_nodes_within(&mut self, client: &Client, timeout: Option<Duration>) -> Result<(), CliError> {
-        let requests = self.nodes.iter().map(|node| {
-            let (client, slot) = (client.clone(), node.slot);
-            let is_likely_stopped = node.local.is_some() && node.pid.is_none();
-            let wait = timeout.unwrap_or(if is_likely_stopped {
-                STOPPED_NODE_TIMEOUT
-            } else {
-                STATUS_TIMEOUT
-            });
-            tokio::spawn(async move {
-                let (status, levels) = tokio::join!(
-                    client.call_node(slot, RequestBody::Status, wait),
-                    client.node_levels(slot, wait)
-                );
-                // This comes last, because a node that does not know the request closes the connection.
-                let links = match status {
-                    Ok(_) => client.node_links(slot, wait).await.ok(),
-                    Err(_) => None,
-                };
-                (status, levels, links)
-            })
-        });
-        let requests: Vec<_> = requests.collect();
-        for (node, response) in self.nodes.iter_mut().zip(requests) {
-            (node.status, node.levels, node.links) = match response.await {
-                Ok((Ok(ResponseBody::Status(status)), levels, links)) => {
-                    let levels = levels.ok().map(|levels| Levels {
-                        highest: levels.as_ref().map_or(Level::INITIAL, |levels| levels.highest),
-                        chain: levels.map_or(Level::INITIAL, |levels| levels.chain),
-                    });
-                    (Some(*status), levels, links)
-                }
-                Ok((Err(error), ..)) if error.signer_error().is_some() => return Err(error.into()),
-                _ => (None, None, None),
+        let probes = self.nodes.iter_mut().map(async |node| {
+            let default = match (&node.local, node.pid) {
+                (Some(_), None) => STOPPED_NODE_TIMEOUT,
+                _ => STATUS_TIMEOUT,
             };
-        }
-        Ok(())
+            let wait = timeout.unwrap_or(default);
+            let Probe { status, links, extra } =
+                probe(client, node.slot, wait, client.node_levels(node.slot, wait)).await?;
+            node.levels = extra.filter(|_| status.is_some()).map(|levels| Levels {
+                highest: levels.as_ref().map_or(Level::INITIAL, |levels| levels.highest),
+                chain: levels.map_or(Level::INITIAL, |levels| levels.chain),
+            });
+            (node.links, node.status) = (links.filter(|_| status.is_some()), status);
+            Ok(())
+        });
+        try_join_all(probes).await.map(drop)
     }
 
     /// Whether all running nodes agree on a leader, and that node reports itself as the leader.
@@ -255,11 +232,10 @@ impl NetworkOverview {
     }
 
     pub(super) fn connectivity(&self) -> Connectivity {
-        let reports = self.nodes.iter().map(|node| NodeReport {
-            slot: node.slot,
-            name: &node.name,
-            table: node.links.as_ref(),
-        });
+        let reports = self
+            .nodes
+            .iter()
+            .map(|it| (it.slot, it.name.as_str(), it.links.as_ref()));
         let mut connectivity = Connectivity::new(&Vec::from_iter(reports));
         for node in self.nodes.iter().filter(|node| node.role() == "stopped") {
             connectivity.set_stopped(node.slot);
@@ -542,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn what_keeps_a_node_from_leading_is_shown_with_its_role_and_told_to_programs() {
+    fn problems_of_a_node_appear_with_its_role_and_in_json() {
         let sound = state(DiskStatus::default(), ClockStatus::default());
         assert_eq!(sound.role_with_notes(), "follower");
         let mut new = state(DiskStatus::default(), ClockStatus::default());

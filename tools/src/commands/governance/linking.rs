@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use quipu_client::ReadError;
 use quipu_client::linked::{Ledger, Ledgers};
-use quipu_client::protocol::{MEMBERSHIP_PROOF, RequestBody, ResponseBody};
+use quipu_client::protocol::MEMBERSHIP_PROOF;
 use quipu_crypto::id::NetworkId;
 use quipu_genesis::GenesisDocument;
 use quipu_ledger::block::Block;
@@ -21,8 +22,8 @@ use super::reconfigure::{ActionPlan, has_keys};
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
-use crate::rpc::certification::request_certified;
-use crate::session::{Session, unexpected_response};
+use crate::rpc::certification::request_receipt;
+use crate::session::Session;
 
 /// A larger genesis is left out of a contact, whose transaction has it twice.
 const MAX_CONTACT_GENESIS_BYTES: usize = 64 * 1024;
@@ -80,18 +81,15 @@ async fn certified_membership(session: &Session, ledger: &Ledger, output: Output
         let text = format!("ledger '{}' has not proven its voters: {what}", ledger.name);
         CliError::new(ExitKind::Verification, "false_proof", text).hint("check that its genesis file is the right one")
     };
-    let request = RequestBody::Prove {
-        id: MEMBERSHIP_PROOF,
-        newest: true,
-        since: None,
-    };
-    let proof = match request_certified(session, request, ledger.timeout, "the membership").await? {
-        ResponseBody::Proof { receipt } => codec::decode::<Certification>(&receipt, MAX_RECEIPT_BYTES),
-        other => return Err(unexpected_response(&other)),
-    };
-    let certified = proof
-        .map_err(|error| invalid(&error))?
-        .verify(&ledger.genesis.block(), None);
+    let bytes = request_receipt(
+        session,
+        (MEMBERSHIP_PROOF, true, None),
+        ledger.timeout,
+        "the membership",
+    )
+    .await?;
+    let proof: Certification = codec::decode(&bytes, MAX_RECEIPT_BYTES).map_err(|error| invalid(&error))?;
+    let certified = proof.verify(&ledger.genesis.block(), None);
     let certified = certified.map_err(|error| invalid(&error))?;
     if !certified.recoveries.is_empty() {
         let name = &ledger.name;
@@ -99,13 +97,11 @@ async fn certified_membership(session: &Session, ledger: &Ledger, output: Output
             "warning: '{name}' has had a forced recovery, which may have dropped certified blocks"
         ));
     }
-    let height = Some(certified.in_force.height);
-    let block = match session.call(RequestBody::Block { height }, ledger.timeout).await? {
-        ResponseBody::Block { block, .. } => block.and_then(|bytes| Block::decode(&bytes).ok()),
-        other => return Err(unexpected_response(&other)),
-    };
-    let block = block.filter(|block| block.id() == certified.in_force);
-    block.ok_or_else(|| invalid(&"it sent another membership block"))
+    match ledger.reader().block(certified.in_force.height).await {
+        Ok(recorded) if recorded.block().id() == certified.in_force => Ok(recorded.block().clone()),
+        Err(error @ (ReadError::Client(_) | ReadError::Unavailable(_))) => Err(error.into()),
+        _ => Err(invalid(&"it sent another membership block")),
+    }
 }
 
 /// Fails if `ledger` has a link of this name to another network.

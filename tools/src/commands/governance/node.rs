@@ -245,7 +245,7 @@ impl Transfer {
                 None => None,
             };
             let client = session.client_for(&current.membership)?;
-            let response = client.call(RequestBody::Transfer { to }, timeout).await;
+            let response = client.reader(timeout).call(RequestBody::Transfer { to }).await;
             client.close().await;
             match response? {
                 ResponseBody::Transferring => {
@@ -255,7 +255,6 @@ impl Transfer {
                         format!("transferring leadership to {target}"),
                     )
                 }
-                ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
                 other => Err(unexpected_response(&other)),
             }
         })

@@ -26,6 +26,7 @@ use std::time::Duration;
 use clap::Args;
 use quipu_client::Client;
 use quipu_client::change_request::{RequestBundle, RequestFile};
+use quipu_client::linked::Backoff;
 use quipu_client::protocol::{ChangeRejection, RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
@@ -55,7 +56,7 @@ use crate::rpc::membership::FetchedMembership;
 use crate::session::keys::{SharedKey, load_signer};
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, unexpected_response};
 
-/// How often to poll for the change to take effect.
+/// How often a change is sent again, or its effect is polled for.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The hint for a request with too few approvals.
 const APPROVALS_HINT: &str = "repeat --administrator, or write the request to a file with --sign FILE and have other \
@@ -383,13 +384,13 @@ impl Approvers {
 
 /// Waits until no change is in progress, then returns the active membership.
 async fn await_stable_membership(client: &Client, timeout: Duration) -> Result<FetchedMembership, CliError> {
-    let started = Instant::now();
+    let mut backoff = Backoff::new(timeout);
     loop {
         let current = FetchedMembership::read(client, timeout.min(READ_TIMEOUT)).await?;
         if current.membership.outgoing.is_empty() {
             return Ok(current);
         }
-        if started.elapsed() >= timeout {
+        if !backoff.wait().await {
             let text = format!(
                 "the membership change that began in block {} is still in progress",
                 current.block.header().height
@@ -397,7 +398,6 @@ async fn await_stable_membership(client: &Client, timeout: Duration) -> Result<F
             return Err(CliError::new(ExitKind::Unavailable, "change_under_way", text)
                 .hint("check with `quipu network status` that enough nodes are running"));
         }
-        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -4,16 +4,16 @@
 //! been pruned, or not yet backfilled after state sync. Their transactions have no origin.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use quipu_client::Client;
-use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus, Unavailable, VersionEntry};
+use quipu_client::linked::Backoff;
+use quipu_client::protocol::{TransactionStatus, Unavailable, VersionEntry};
+use quipu_client::{Client, ReadError};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::{Namespace, Version};
 
 use crate::error::{CliError, ExitKind};
-use crate::rpc::block::BlockWithOutcomes;
 use crate::rpc::origin::TransactionOrigin;
 use crate::session::Session;
 
@@ -24,8 +24,6 @@ const BYTES_IN_FLIGHT: usize = 1024 * 1024;
 /// Timeout of the first attempt. The client retries a pruned block until its deadline, so a short one detects pruning
 /// sooner.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Delay before retrying on a node that has not executed the block yet.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Fetches transaction origins from the network. Use it inside [`Session::run`].
 pub(crate) struct OriginFetcher<'a> {
@@ -59,10 +57,10 @@ impl<'a> OriginFetcher<'a> {
     }
 
     /// The origins of all transactions in a block, in order.
-    pub(crate) async fn of_block(&mut self, executed: &BlockWithOutcomes) -> Result<Vec<TransactionOrigin>, CliError> {
+    pub(crate) async fn of_block(&mut self, block: &Block) -> Result<Vec<TransactionOrigin>, CliError> {
         let mut origins = Vec::new();
-        for position in 0..executed.block.transactions().len() {
-            origins.extend(self.origin_at(&executed.block, position).await?);
+        for position in 0..block.transactions().len() {
+            origins.extend(self.origin_at(block, position).await?);
         }
         Ok(origins)
     }
@@ -157,22 +155,17 @@ impl<'a> OriginFetcher<'a> {
 
 /// Fetches a block that some node has executed. After a failover, the responding node may have to catch up first.
 async fn fetch(client: Client, height: Height, timeout: Duration) -> Result<FetchedBlock, CliError> {
-    let started = Instant::now();
+    let (reader, mut backoff) = (client.reader(timeout), Backoff::new(timeout));
     loop {
-        let request = RequestBody::Block { height: Some(height) };
-        let (executed, last) = match client.call(request, timeout).await? {
-            ResponseBody::Unavailable(Unavailable::NotKnownHere { from }) => return Ok(FetchedBlock::Missing(from)),
-            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
-            response => crate::rpc::block::decode_block_response(response)?,
-        };
-        match executed {
-            Some(executed) => return Ok(FetchedBlock::Block(executed.block)),
-            None if started.elapsed() < timeout => tokio::time::sleep(RETRY_DELAY).await,
-            None => {
+        match reader.block(height).await {
+            Err(ReadError::Unavailable(Unavailable::NotKnownHere { from })) => return Ok(FetchedBlock::Missing(from)),
+            Err(ReadError::NotExecuted { .. }) if backoff.wait().await => {}
+            Err(ReadError::NotExecuted { executed: last, .. }) => {
                 let text = format!("the responding node has executed only up to block {last}, not block {height}");
                 let failure = CliError::new(ExitKind::Unavailable, "unavailable", text);
                 return Err(failure.hint("try again; `quipu network status` shows which node lags"));
             }
+            recorded => return Ok(FetchedBlock::Block(recorded?.block().clone())),
         }
     }
 }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::block::Block;
@@ -22,7 +21,7 @@ use crate::output::format::{read_block_ref, read_duration, to_json, with_fields}
 use crate::rpc::certification;
 use crate::rpc::certification::ProofResult;
 use crate::rpc::shards::{Rings, run_with_ledgers};
-use crate::session::{READ_TIMEOUT, Session, unexpected_response};
+use crate::session::{READ_TIMEOUT, Session};
 
 /// Fetch the receipt of a transaction and write it to a file.
 #[derive(Args, Debug)]
@@ -130,32 +129,19 @@ impl Get {
         session: &Session,
         timeout: Duration,
     ) -> Result<(VerifiedReceipt, Vec<u8>), CliError> {
+        let (id, newest) = (TransactionId(self.id), self.newest || self.max_age.is_some());
+        let (wanted, subject) = (
+            (id, newest, self.trust.map(|(height, _)| height)),
+            format!("transaction {id}"),
+        );
         let fetch = async |timeout| {
-            let bytes = self.fetch_receipt(session, timeout).await?;
+            let bytes = certification::request_receipt(session, wanted, timeout, &subject).await?;
             let policy = certification::verify_policy(self.trust, self.max_age);
-            verify(bytes, TransactionId(self.id), &session.genesis.block(), &policy)
+            verify(bytes, id, &session.genesis.block(), &policy)
         };
         certification::fetch_fresh(session, self.max_age, timeout, fetch)
             .await?
             .map_err(|error| certification::verification_error("the node's response", "receipt", &error))
-    }
-
-    async fn fetch_receipt(&self, session: &Session, timeout: Duration) -> Result<Vec<u8>, CliError> {
-        let id = TransactionId(self.id);
-        let request = RequestBody::Prove {
-            id,
-            newest: self.newest || self.max_age.is_some(),
-            since: self.trust.map(|(height, _)| height),
-        };
-        match certification::request_certified(session, request, timeout, &format!("transaction {id}")).await? {
-            ResponseBody::Proof { receipt } => Ok(receipt.into_vec()),
-            ResponseBody::NotFound { height } => {
-                let text = format!("transaction {id} is not in any block up to {height}");
-                Err(CliError::new(ExitKind::NotFound, "not_found", text)
-                    .hint("`quipu tx show` shows whether it can still be executed"))
-            }
-            other => Err(unexpected_response(&other)),
-        }
     }
 }
 

@@ -9,7 +9,7 @@ use quipu_ledger::store::{OpenError, StoreError};
 use quipu_ledger::transfer::{self, ExportSource, ExportSourceError};
 use quipu_ledger::verify::VerifyError;
 
-use super::{ChainSource, FULL_HISTORY_HINT, Reader, SourceBlock, damaged, not_whole};
+use super::{ChainSource, FULL_HISTORY_HINT, Origin, SourceBlock, damaged, not_whole};
 use crate::commands::audit::verify::{open_export, with_progress};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -21,7 +21,7 @@ impl ChainSource {
             name: path.display().to_string(),
             network: store.network(),
             last: store.last(),
-            reader: Reader::Store(Box::new(store)),
+            reader: Origin::Store(Box::new(store)),
         }
     }
 

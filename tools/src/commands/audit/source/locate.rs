@@ -17,9 +17,9 @@ use crate::commands::audit::sharded_source::{each_node_hint, require_one_ledger}
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::read_contact;
-use crate::rpc::queried_node::{QueriedNode, RemoteAccess};
+use crate::rpc::queried_node::RemoteAccess;
 use crate::rpc::recorded_nodes::current_node_dirs;
-use crate::session::{CLIENT_KEY_FILE, GENESIS_FILE, genesis_of, missing_key_error, read_genesis};
+use crate::session::{CLIENT_KEY_FILE, GENESIS_FILE, genesis_of, read_genesis};
 
 /// Opens `text` as an archive, a directory, a file, `KEY@HOST:PORT` or a node's name, in that order. `genesis` is that
 /// of `--genesis`.
@@ -141,13 +141,9 @@ impl Locator<'_> {
         genesis: Option<&Genesis>,
         default_keys: impl IntoIterator<Item = PathBuf>,
     ) -> Result<ChainSource, CliError> {
-        let given = self.args.identity.key.clone();
-        let key = given
-            .filter(|path| !path.as_os_str().is_empty())
-            .or_else(|| default_keys.into_iter().find(|key| key.is_file()));
-        let access = RemoteAccess::new(&key.ok_or_else(missing_key_error)?, self.global)?;
+        let access = RemoteAccess::new(&self.args.identity, default_keys, self.global)?;
         let name = format!("node {}", endpoint.name);
-        let node = QueriedNode::new(endpoint, genesis.map(Genesis::block).as_ref(), &access)?;
+        let node = access.reader(endpoint, genesis.map(Genesis::block).as_ref())?;
         ChainSource::of_node(name, node)
     }
 }

@@ -7,30 +7,32 @@
 
 use std::collections::VecDeque;
 
-use quipu_client::Endpoint;
-use quipu_client::protocol::{RequestBody, ResponseBody, SyncRequest, SyncResponse};
+use quipu_client::{Endpoint, ReadError, Reader};
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
-use quipu_ledger::sync::{HeaderBatch, HeaderLink};
+use quipu_ledger::sync::HeaderBatch;
 use quipu_ledger::verify::{AuditFinding, BlockSource, FindingLocation, Level, RawBlock};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use crate::error::CliError;
-use crate::rpc::queried_node::{QueriedNode, RemoteAccess};
-use crate::session::{runtime, unexpected_response};
+use crate::rpc::queried_node::RemoteAccess;
+use crate::session::runtime;
 
 /// Number of blocks requested concurrently.
-const BLOCK_BATCH_SIZE: u64 = 16;
+const BLOCKS_IN_FLIGHT: usize = 16;
 /// Maximum number of fetched batches waiting to be verified.
 const PREFETCH_BATCHES: usize = 2;
+
+/// Consecutive blocks, or the error that ends the chain.
+type Batch = Result<Vec<RawBlock>, CliError>;
 
 /// The chain of a running node, at least up to the last block that it had executed when this was opened.
 pub(super) struct RemoteChain {
     runtime: Runtime,
-    node: QueriedNode,
+    node: Reader,
     last: Height,
-    batches: Receiver<Result<Vec<RawBlock>, CliError>>,
+    batches: Receiver<Batch>,
     buffered: VecDeque<RawBlock>,
     error: Option<CliError>,
 }
@@ -44,10 +46,15 @@ impl RemoteChain {
         level: Level,
     ) -> Result<Self, CliError> {
         let runtime = runtime()?;
-        let node = QueriedNode::new(endpoint, Some(genesis), access)?;
+        let node = access.reader(endpoint, Some(genesis))?;
         let last = runtime.block_on(node.status())?.executed.height;
         let (sender, batches) = mpsc::channel(PREFETCH_BATCHES);
-        runtime.spawn(node.clone().fetch(last, level, sender));
+        let reader = node.clone();
+        runtime.spawn(async move {
+            if let Err(error) = fetch(&reader, last, level, &sender).await {
+                let _closed = sender.send(Err(error)).await;
+            }
+        });
         Ok(Self {
             runtime,
             node,
@@ -60,7 +67,7 @@ impl RemoteChain {
 
     /// Closes the connection. Fails if a request failed.
     pub(super) fn close(self) -> Result<(), CliError> {
-        self.runtime.block_on(self.node.close());
+        self.runtime.block_on(self.node.client().close());
         self.runtime.shutdown_background();
         self.error.map_or(Ok(()), Err)
     }
@@ -109,97 +116,54 @@ impl BlockSource for RemoteChain {
     }
 }
 
-impl QueriedNode {
-    /// Sends all blocks up to `last` to the channel, in order. Stops on an error or if the receiver is dropped.
-    async fn fetch(self, last: Height, level: Level, sender: Sender<Result<Vec<RawBlock>, CliError>>) {
-        let mut next = Height::ZERO;
-        let mut use_headers = level == Level::Headers;
-        while next <= last {
-            let headers = if use_headers {
-                self.headers(next).await
-            } else {
-                Ok(Vec::new())
-            };
-            let blocks = match headers {
-                Ok(headers) if headers.is_empty() => {
-                    use_headers = false;
-                    self.blocks(next, last).await
-                }
-                headers => headers,
-            };
-            let count = blocks.as_ref().map_or(0, Vec::len);
-            next = next.plus(u64::try_from(count).unwrap_or(u64::MAX));
-            if sender.send(blocks).await.is_err() || count == 0 {
-                return;
-            }
+/// Sends the blocks up to `last` to the channel, in order. Stops early at a block that the node does not serve, or if
+/// the receiver is dropped.
+async fn fetch(node: &Reader, last: Height, level: Level, sender: &Sender<Batch>) -> Result<(), CliError> {
+    let mut next = Height::ZERO;
+    while level == Level::Headers
+        && next <= last
+        && let Some(batch) = node.headers(next).await?.filter(|batch| !batch.links.is_empty())
+    {
+        let blocks = header_blocks(node, next, batch).await;
+        next = next.plus(u64::try_from(blocks.len()).unwrap_or(u64::MAX));
+        if sender.send(Ok(blocks)).await.is_err() {
+            return Ok(());
         }
     }
-
-    /// Fetches a batch of headers from `first` that ends in a certified one. Empty if the node has no certificate for
-    /// the next headers.
-    async fn headers(&self, first: Height) -> Result<Vec<RawBlock>, CliError> {
-        let batch = match self.call(RequestBody::Supply(SyncRequest::Headers { first })).await? {
-            ResponseBody::Supply(SyncResponse::Headers(batch)) => batch,
-            other => return Err(unexpected_response(&other)),
-        };
-        let Some(HeaderBatch { links, certificate }) = batch.map(|batch| *batch) else {
-            return Ok(Vec::new());
-        };
-        let mut blocks = Vec::with_capacity(links.len());
-        for (height, link) in (first.get()..).map(Height).zip(links) {
-            let link = header_only_block(link);
-            // The votes in an opening block prove the election. If the block is unavailable, the certificate has to
-            // suffice.
-            let is_opening = link.body.is_none() && !link.is_of_transactions();
-            let with_votes = if is_opening {
-                self.block(height).await.ok().flatten()
-            } else {
-                None
-            };
-            blocks.push(with_votes.unwrap_or(link));
+    let mut blocks = node.encoded_blocks(next..=last).with_window(BLOCKS_IN_FLIGHT);
+    while let Some(bytes) = blocks.next().await
+        && !matches!(bytes, Err(ReadError::NotExecuted { .. }))
+    {
+        let invalid = |error| CliError::general("protocol", format!("the node sent an invalid block: {error}"));
+        let block = RawBlock::decode(&bytes?).map_err(invalid)?;
+        if sender.send(Ok(vec![block])).await.is_err() {
+            break;
         }
-        if let Some(certified) = blocks.last_mut() {
-            certified.certificate = Some(certificate);
-        }
-        Ok(blocks)
     }
-
-    async fn blocks(&self, first: Height, last: Height) -> Result<Vec<RawBlock>, CliError> {
-        let last = last.min(first.plus(BLOCK_BATCH_SIZE.saturating_sub(1)));
-        let spawn_request = |height| {
-            let node = self.clone();
-            tokio::spawn(async move { node.block(Height(height)).await })
-        };
-        let tasks: Vec<_> = (first.get()..=last.get()).map(spawn_request).collect();
-        let mut blocks = Vec::with_capacity(tasks.len());
-        for task in tasks {
-            let block = task.await.map_err(|error| CliError::general("system", error))?;
-            blocks.extend(block?);
-        }
-        Ok(blocks)
-    }
-
-    async fn block(&self, height: Height) -> Result<Option<RawBlock>, CliError> {
-        let height = Some(height);
-        let bytes = match self.call(RequestBody::Block { height }).await? {
-            ResponseBody::Block { block, .. } => block,
-            other => return Err(unexpected_response(&other)),
-        };
-        let block = bytes.map(|bytes| RawBlock::decode(&bytes)).transpose();
-        block.map_err(|error| {
-            CliError::general(
-                "protocol",
-                format!("the node sent a block that cannot be decoded: {error}"),
-            )
-        })
-    }
+    Ok(())
 }
 
-fn header_only_block(link: HeaderLink) -> RawBlock {
-    RawBlock {
-        header: link.header,
-        signature: link.signature,
-        body: link.body.map(serde_bytes::ByteBuf::into_vec),
-        ..RawBlock::default()
+/// Converts a batch of headers that starts at `first`. The last block gets its certificate.
+async fn header_blocks(node: &Reader, first: Height, HeaderBatch { links, certificate }: HeaderBatch) -> Vec<RawBlock> {
+    let mut blocks = Vec::with_capacity(links.len());
+    for (height, link) in (first.get()..).map(Height).zip(links) {
+        let mut block = RawBlock {
+            header: link.header,
+            signature: link.signature,
+            body: link.body.map(serde_bytes::ByteBuf::into_vec),
+            ..RawBlock::default()
+        };
+        // The votes in an opening block prove the election. If the block is unavailable, the certificate has to suffice.
+        if block.body.is_none()
+            && !block.is_of_transactions()
+            && let Some(Ok(bytes)) = node.encoded_blocks(height..=height).next().await
+        {
+            block = RawBlock::decode(&bytes).unwrap_or(block);
+        }
+        blocks.push(block);
     }
+    if let Some(certified) = blocks.last_mut() {
+        certified.certificate = Some(certificate);
+    }
+    blocks
 }

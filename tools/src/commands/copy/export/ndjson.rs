@@ -5,7 +5,7 @@
 
 use std::io::{self, Write};
 
-use quipu_ledger::block::Items;
+use quipu_ledger::block::{Block, Items};
 use quipu_ledger::membership::MembershipRecord;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
@@ -15,23 +15,22 @@ use serde_json::{Value, json};
 
 use crate::output::format::{bytes_json, time_text, with_fields};
 use crate::output::json::{membership_json, node_json};
-use crate::rpc::block::BlockWithOutcomes;
+use crate::rpc::block::summary_json;
 
 /// Writes the line of a block.
-pub(super) fn write(executed: &BlockWithOutcomes, output: &mut impl Write) -> io::Result<()> {
-    serde_json::to_writer(&mut *output, &block_json(executed))?;
+pub(super) fn write(block: &Block, outcomes: &[Outcome], output: &mut impl Write) -> io::Result<()> {
+    serde_json::to_writer(&mut *output, &block_json(block, outcomes))?;
     output.write_all(b"\n")
 }
 
-fn block_json(executed: &BlockWithOutcomes) -> Value {
-    let BlockWithOutcomes { block, outcomes } = executed;
+fn block_json(block: &Block, outcomes: &[Outcome]) -> Value {
     let header = block.header();
     let transactions = block.transactions().iter().enumerate();
     let transactions =
         transactions.map(|(position, transaction)| transaction_json(transaction, outcomes.get(position)));
     let transactions = transactions.collect::<Vec<_>>();
     let mut line = with_fields(
-        executed.json(),
+        summary_json(block, outcomes),
         [
             ("network", json!(header.network.to_string())),
             ("membership", json!(header.membership.to_string())),

@@ -7,8 +7,9 @@ use std::path::Path;
 
 use clap::Args;
 use quipu_client::linked::Ledgers;
-use quipu_client::protocol::{RequestBody, ResponseBody, TransactionStatus};
+use quipu_client::protocol::TransactionStatus;
 use quipu_client::rules::RuleRefusal;
+use quipu_client::{Lookup, ReadError};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_ledger::policy::Detail;
@@ -27,7 +28,7 @@ use crate::rpc::origin::fetch::OriginFetcher;
 use crate::rpc::origin::{TransactionOrigin, operation_lines};
 use crate::rpc::refusal::{read_detail, read_rule};
 use crate::rpc::shards::{Rings, run_with_ledgers, with_shard};
-use crate::session::{READ_TIMEOUT, Session, genesis_of, unexpected_response};
+use crate::session::{READ_TIMEOUT, Session, genesis_of};
 
 /// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible. Exits
 /// with 4 in the last two cases.
@@ -71,22 +72,20 @@ impl Show {
                 (signed.id(), Some(signed.body().expires_at), Some(signed))
             }
         };
-        let (session, timeout) = (Session::of_ledger(&ledger, global), ledger.timeout);
-        let (mut response, rings) =
-            tokio::try_join!(session.call(RequestBody::Lookup { id, expires_at }, timeout), async {
-                Ok(Rings::read(&ledger, timeout).await)
-            })?;
-        let is_executed = matches!(response, ResponseBody::Executed(_));
+        let (reader, timeout) = (ledger.reader(), ledger.timeout);
+        let rings = async { Ok(Rings::read(&ledger, timeout).await) };
+        let (mut lookup, rings) = tokio::try_join!(reader.lookup(id, expires_at), rings)?;
+        let is_executed = lookup.executed().is_some();
         let rings = if is_executed { rings.unwrap_or_default() } else { rings? };
         if signed.is_none()
             && !is_executed
             && let Some(found) = rings.find_transaction(ledgers, (id, expires_at), output).await?
         {
-            (ledger, response) = found;
+            (ledger, lookup) = found;
         }
         let (session, shard) = (Session::of_ledger(&ledger, global), rings.shard_name(&ledger));
-        let (code, text) = match response {
-            ResponseBody::Executed(status) => {
+        let (code, text) = match lookup {
+            Lookup::Executed(status) => {
                 let mut origins = OriginFetcher::new(&session, timeout).sharded(rings.namespaces());
                 let origin = origins.of_status(&status).await?;
                 let detail = read_detail(&session.client, &status, timeout).await;
@@ -110,7 +109,7 @@ impl Show {
                     output,
                 );
             }
-            ResponseBody::Possible { time, height } => {
+            Lookup::Possible { time, height } => {
                 let until = expires_at.map_or_else(String::new, |until| format!(" until {}", time_text(until)));
                 let now = time_text(time);
                 (
@@ -118,12 +117,12 @@ impl Show {
                     format!("is not in any block up to {height} ({now}); it may still be executed{until}"),
                 )
             }
-            ResponseBody::Never { height } => (
+            Lookup::Never { height } => (
                 "never",
                 format!("expired and is not in any block up to {height}: it will never be executed"),
             ),
-            ResponseBody::NotFound { height } => ("not_found", format!("is not in any block up to {height}")),
-            other => return Err(unexpected_response(&other)),
+            Lookup::NotFound { height } => ("not_found", format!("is not in any block up to {height}")),
+            _ => return Err(ReadError::Mismatch.into()),
         };
         let json = json!({
             "id": id.to_string(), "status": code, "reason": null, "height": null, "position": null,

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use quipu_client::ProofError;
 use quipu_client::linked::{Ledger, Shards};
-use quipu_client::protocol::{RequestBody, TransactionStatus};
+use quipu_client::protocol::TransactionStatus;
+use quipu_client::{ProofError, Reader};
 use quipu_crypto::id::Height;
 use quipu_ledger::link::Link;
 use quipu_ledger::receipt::VerifiedCertification;
@@ -172,19 +172,15 @@ async fn certified(session: &Session, proof: &VerifiedCertification, timeout: Du
     // A proof that starts from a known membership does not show earlier recoveries.
     let recovered = match proof.recoveries.last() {
         Some(last) => Some(last.height),
-        None => last_recovery(session, height, timeout).await.unwrap_or_default(),
+        None => last_recovery(&session.client.reader(timeout), height).await,
     };
     CertificationStatus::Certified { height, recovered }
 }
 
 /// The height of the last forced recovery up to the block at `height`.
-async fn last_recovery(session: &Session, height: Height, timeout: Duration) -> Result<Option<Height>, CliError> {
-    let height = Some(height);
-    let (executed, _) =
-        crate::rpc::block::decode_block_response(session.call(RequestBody::Block { height }, timeout).await?)?;
-    let Some(executed) = executed else { return Ok(None) };
-    let recoveries = recoveries::fetch_recoveries(&session.client, executed.block.header().membership, timeout).await?;
-    Ok(recoveries.last().map(|last| last.height))
+async fn last_recovery(reader: &Reader, height: Height) -> Option<Height> {
+    let recoveries = recoveries::up_to(reader, &reader.block(height).await.ok()?).await;
+    Some(recoveries.ok()?.last()?.height)
 }
 
 impl CertificationStatus {
@@ -301,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_committed_and_not_certified_in_time_is_told_as_both() {
+    fn a_commit_without_a_certificate_in_time_is_reported_as_committed_and_as_an_error() {
         let waited = CertificationStatus::TimedOut(Some(Height(7)));
         assert_eq!(
             waited.add_to(json!({"status": "applied"})),

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use quipu_client::linked::{IntentRun, Ledgers, Phase};
-use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_client::rules::RuleRefusal;
 use quipu_crypto::id::{NetworkId, TransactionId};
 use quipu_ledger::intent::{Decision, Intent, SignedIntent};
@@ -20,10 +19,10 @@ use super::show::{refusing_rule, status_row};
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
-use crate::rpc::certification::request_certified;
+use crate::rpc::certification::request_receipt;
 use crate::rpc::refusal::cause_text;
 use crate::session::ledgers::LedgerArgs;
-use crate::session::{SUBMIT_TIMEOUT, Session, unexpected_response};
+use crate::session::{SUBMIT_TIMEOUT, Session};
 
 #[derive(Args, Debug)]
 pub(crate) struct Send {
@@ -214,15 +213,7 @@ async fn fetch_receipt(
         home.deciding_transaction(intent.id()).await?.ok_or_else(invalid)?,
     );
     session.require_certificates()?;
-    let request = RequestBody::Prove {
-        id,
-        newest: false,
-        since: None,
-    };
-    let bytes = match request_certified(&session, request, home.timeout, "the decision").await? {
-        ResponseBody::Proof { receipt } => receipt.into_vec(),
-        other => return Err(unexpected_response(&other)),
-    };
+    let bytes = request_receipt(&session, (id, false, None), home.timeout, "the decision").await?;
     let receipt = Receipt::decode(&bytes).map_err(|_| invalid())?;
     let proven = receipt
         .verify(&home.genesis.block(), &VerifyPolicy::default())

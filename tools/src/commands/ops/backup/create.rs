@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_client::Client;
 use quipu_client::protocol::{BackupState, RequestBody, ResponseBody};
+use quipu_client::{Client, ReadError, Reader};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::random;
@@ -20,7 +20,7 @@ use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::shards::note_one_shard;
-use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, Session, unexpected_response};
+use crate::session::{ADMINISTRATOR_KEY_FILE, Session, unexpected_response};
 
 /// Timeout of each membership or status request while a node is being chosen.
 const NODE_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +42,6 @@ impl Create {
         let identity = IdentityArgs { key: self.key.clone() };
         // The node authorises the request by the key of the connection.
         let session = Session::open_as(&global.without_connect_key(), &identity, ADMINISTRATOR_KEY_FILE)?;
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
         session.run(async {
             let (membership, client) = FetchedMembership::read_or_genesis(&session, NODE_PROBE_TIMEOUT).await?;
             let backup = async {
@@ -50,7 +49,7 @@ impl Create {
                     Some(name) => find_node_slot(&membership, name)?,
                     None => choose_node(&membership, &client, &session.key.public()).await?,
                 };
-                await_backup(&client, slot, timeout, output).await
+                await_backup(&client.reader(session.read_timeout()).node(slot), output).await
             };
             let backup = backup.await;
             client.close().await;
@@ -62,18 +61,17 @@ impl Create {
 }
 
 /// Polls the node until its backup is complete.
-async fn await_backup(client: &Client, slot: Slot, timeout: Duration, output: Output) -> Result<BackupState, CliError> {
+async fn await_backup(node: &Reader, output: Output) -> Result<BackupState, CliError> {
     let request = RequestBody::Backup { id: random::bytes()? };
     let progress = Progress::new(output, "bytes", 0);
     loop {
-        match client.call_node(slot, request.clone(), timeout).await? {
+        match node.call(request.clone()).await? {
             ResponseBody::Backup(BackupState::Running { done, total }) => progress.set(done, total),
             ResponseBody::Backup(BackupState::Failed(reason)) => {
                 let text = format!("the backup failed: {reason}");
                 return Err(CliError::general("backup_failed", text));
             }
             ResponseBody::Backup(state) => return Ok(state),
-            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
             response => return Err(unexpected_response(&response)),
         }
     }
@@ -103,13 +101,10 @@ async fn choose_node(membership: &Membership, client: &Client, key: &PublicKey) 
         .iter()
         .filter(|node| try_all || is_administered(&node.organisation))
     {
-        match client
-            .call_node(node.slot, RequestBody::Status, NODE_PROBE_TIMEOUT)
-            .await
-        {
-            Ok(ResponseBody::Status(status)) if status.leader != Some(node.slot) => return Ok(node.slot),
-            Ok(_) => fallback = Ok(node.slot),
-            Err(error) => fallback = fallback.map_err(|_| error.into()),
+        match client.reader(NODE_PROBE_TIMEOUT).node(node.slot).status().await {
+            Ok(status) if status.leader != Some(node.slot) => return Ok(node.slot),
+            Err(ReadError::Client(error)) => fallback = fallback.map_err(|_| error.into()),
+            _ => fallback = Ok(node.slot),
         }
     }
     fallback

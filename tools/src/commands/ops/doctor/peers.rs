@@ -3,11 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use quipu_client::protocol::{LinkTable, NodeMetrics, NodeStatus, RequestBody, ResponseBody};
-use quipu_client::{Client, ClientError, ClientSettings, KnownNetwork};
-use quipu_crypto::id::{Incarnation, TimeMs};
+use futures_util::future::join_all;
+use quipu_client::protocol::{LinkTable, NodeMetrics, NodeStatus};
+use quipu_client::{Client, ClientError, ClientSettings, KnownNetwork, ReadError};
+use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file;
-use quipu_ledger::membership::{Membership, Node, NodeRole};
+use quipu_ledger::membership::{Node, NodeRole};
 use quipu_node::api::admin::health::CHAIN_AHEAD_WARNING_MS;
 use quipu_node::clock;
 use quipu_node::config::KEY_FILE;
@@ -18,7 +19,7 @@ use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::format::time_text;
 use crate::output::tolerance::Tolerance;
-use crate::rpc::connectivity::{Connectivity, NodeReport};
+use crate::rpc::connectivity::Connectivity;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{block_on, endpoints};
 
@@ -33,7 +34,7 @@ const SKEW_LIMIT_MS: i64 = 2_500;
 struct NodeProbe {
     node: Node,
     /// The node's status, the round-trip time, and how many milliseconds this machine's clock is ahead of the node's.
-    result: Result<(NodeStatus, Duration, Option<i64>), ClientError>,
+    result: Result<(NodeStatus, Duration, Option<i64>), ReadError>,
     links: Option<LinkTable>,
 }
 
@@ -58,7 +59,7 @@ pub(super) fn run_checks(
             }
             Err(_) => (prepared.genesis.membership().clone(), bootstrap_client.clone()),
         };
-        let probes = probe_all(&client, &membership).await;
+        let probes = join_all(membership.nodes.iter().map(|node| probe_node(&client, node))).await;
         let is_reachable = probes.iter().any(|probe| probe.result.is_ok());
         let chain_time = if is_reachable {
             bootstrap_client.chain_time(REQUEST_TIMEOUT).await
@@ -69,17 +70,15 @@ pub(super) fn run_checks(
         bootstrap_client.close().await;
         Ok((probes, chain_time, Tolerance::of(&membership)))
     })?;
-    let reports = probes.iter().map(|probe| NodeReport {
-        slot: probe.node.slot,
-        name: &probe.node.name,
-        table: probe.links.as_ref(),
-    });
+    let reports = probes
+        .iter()
+        .map(|it| (it.node.slot, it.node.name.as_str(), it.links.as_ref()));
     let connectivity = Connectivity::new(&Vec::from_iter(reports));
     let voters = probes.iter().filter(|probe| probe.node.role == NodeRole::Voter);
     let voters: Vec<_> = voters.map(|probe| probe.node.slot).collect();
     let (own, others): (Vec<NodeProbe>, Vec<NodeProbe>) = probes
         .into_iter()
-        .partition(|probe| is_own(&probe.node, prepared.incarnation));
+        .partition(|probe| probe.node.incarnation == prepared.incarnation);
     let mut diagnoses: Vec<Diagnosis> = own.iter().map(|own| check_local_node(own, running)).collect();
     if own.is_empty() {
         let advice = "have the administrators add it with `quipu node add` and its node.pub.toml; it waits until then";
@@ -112,57 +111,19 @@ pub(super) fn run_checks(
     Ok(diagnoses)
 }
 
-fn is_own(node: &Node, incarnation: Incarnation) -> bool {
-    node.incarnation == incarnation
-}
-
-async fn probe_all(client: &Client, membership: &Membership) -> Vec<NodeProbe> {
-    let tasks = membership.nodes.iter().map(|node| {
-        let (client, node) = (client.clone(), node.clone());
-        tokio::spawn(async move {
-            let answer = probe_node(&client, &node).await;
-            let links = match answer {
-                Ok(_) => client.node_links(node.slot, REQUEST_TIMEOUT).await.ok(),
-                Err(_) => None,
-            };
-            NodeProbe {
-                node,
-                result: answer,
-                links,
-            }
-        })
-    });
-    let tasks: Vec<_> = tasks.collect();
-    let mut probes = Vec::new();
-    for task in tasks {
-        probes.extend(task.await);
+async fn probe_node(client: &Client, node: &Node) -> NodeProbe {
+    let reader = client.reader(REQUEST_TIMEOUT).node(node.slot);
+    let (mut result, mut links) = (reader.status().await.map(|status| (status, Duration::ZERO, None)), None);
+    if let Ok((_, round_trip, ahead)) = &mut result {
+        // The first request has opened the connection, so this measures the round trip without the handshake.
+        let (started, before) = (Instant::now(), clock::wall());
+        let metrics = reader.metrics().await.ok();
+        *round_trip = started.elapsed();
+        *ahead = metrics.and_then(|metrics| ahead_ms(before.get(), *round_trip, &metrics));
+        links = client.node_links(node.slot, REQUEST_TIMEOUT).await.ok();
     }
-    probes
-}
-
-async fn probe_node(client: &Client, node: &Node) -> Result<(NodeStatus, Duration, Option<i64>), ClientError> {
-    let unexpected = |response: ResponseBody| ClientError::Protocol {
-        node: node.name.clone(),
-        detail: format!("{response:?}").chars().take(80).collect(),
-    };
-    let status = match client
-        .call_node(node.slot, RequestBody::Status, REQUEST_TIMEOUT)
-        .await?
-    {
-        ResponseBody::Status(status) => *status,
-        response => return Err(unexpected(response)),
-    };
-    // The first request has opened the connection, so this measures the round trip without the handshake.
-    let (started, before) = (Instant::now(), clock::wall());
-    let metrics = client
-        .call_node(node.slot, RequestBody::Measures, REQUEST_TIMEOUT)
-        .await;
-    let round_trip = started.elapsed();
-    let ahead = match metrics {
-        Ok(ResponseBody::Measures(metrics)) => ahead_ms(before.get(), round_trip, &metrics),
-        _ => None,
-    };
-    Ok((status, round_trip, ahead))
+    let node = node.clone();
+    NodeProbe { node, result, links }
 }
 
 /// How far this machine's clock is ahead of the node's, assuming symmetric network latency.
@@ -220,7 +181,7 @@ fn check_peer(probe: &NodeProbe) -> Diagnosis {
             );
             Diagnosis::passed(CHECK, text)
         }
-        Err(ClientError::Refused { code, .. }) => {
+        Err(ReadError::Client(ClientError::Refused { code, .. })) => {
             let advice = "this node's key is not in the network's membership; see `quipu node list`";
             Diagnosis::failed(
                 CHECK,

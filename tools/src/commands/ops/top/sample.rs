@@ -5,15 +5,16 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use quipu_client::Client;
 use quipu_client::protocol::metrics::{LatencyHistogramSample, StageLatencySample};
-use quipu_client::protocol::{NodeMetrics, NodeStatus, RequestBody, ResponseBody};
+use quipu_client::protocol::{NodeMetrics, NodeStatus};
 use quipu_crypto::id::{Slot, Term};
 use quipu_ledger::membership::Membership;
 use serde_json::{Value, json};
 
 use crate::error::CliError;
-use crate::rpc::connectivity::{Connectivity, NodeReport};
+use crate::rpc::connectivity::{Connectivity, Probe, probe};
 use crate::rpc::membership::FetchedMembership;
 use crate::session::Session;
 
@@ -87,65 +88,44 @@ impl NodeSampler {
 
     /// Polls all nodes concurrently. Fails only if the ssh-agent does, which must not show the nodes as down.
     pub(super) async fn sample(&mut self) -> Result<TopView, CliError> {
-        let requests = self.membership.nodes.iter().map(|node| {
-            let (client, slot) = (self.client.clone(), node.slot);
-            tokio::spawn(async move {
-                let status = client.call_node(slot, RequestBody::Status, REQUEST_TIMEOUT);
-                let metrics = client.call_node(slot, RequestBody::Measures, REQUEST_TIMEOUT);
-                let (status, metrics) = tokio::join!(status, metrics);
-                let links = match status {
-                    Ok(_) => client.node_links(slot, REQUEST_TIMEOUT).await.ok(),
-                    Err(_) => None,
-                };
-                (status, metrics, links)
-            })
+        let client = &self.client;
+        let probes = self.membership.nodes.iter().map(async |node| {
+            let reader = client.reader(REQUEST_TIMEOUT).node(node.slot);
+            probe(client, node.slot, REQUEST_TIMEOUT, reader.metrics()).await
         });
-        let requests: Vec<_> = requests.collect();
+        let probes = try_join_all(probes).await?;
+        let probed = self.membership.nodes.iter().zip(&probes);
         let (mut nodes, mut stages, mut leader_term) = (Vec::new(), Vec::new(), Term::default());
-        let mut tables = HashMap::new();
-        for (node, responses) in self.membership.nodes.iter().zip(requests) {
-            let mut view = TopNodeView {
-                slot: node.slot,
-                name: node.name.clone(),
-                ..TopNodeView::default()
-            };
-            if let Ok((status, metrics, links)) = responses.await {
-                tables.extend(links.map(|links| (node.slot, links)));
-                match status {
-                    Ok(ResponseBody::Status(status)) => view.status = Some(*status),
-                    Err(error) if error.signer_error().is_some() => return Err(error.into()),
-                    _ => {}
-                }
-                if let Ok(ResponseBody::Measures(now)) = metrics {
-                    let then = self.previous.insert(node.slot, (Instant::now(), (*now).clone()));
-                    // If CPU time has decreased, the node has restarted and its counters are not comparable.
-                    let then = then.filter(|(_, then)| then.usage.user_ms <= now.usage.user_ms);
-                    if let Some((sampled_at, then)) = then {
-                        view.activity = Some(activity_between(&then, &now, sampled_at.elapsed()));
-                        if let Some(status) = view.status.as_ref().filter(|status| status.leader == Some(status.slot))
-                            && status.term >= leader_term
-                        {
-                            (stages, leader_term) = (stages_between(&then, &now), status.term);
-                        }
-                    }
+        for (node, Probe { status, extra, .. }) in probed.clone() {
+            let mut activity = None;
+            if let Some(now) = extra
+                && let Some((sampled_at, then)) = self.previous.insert(node.slot, (Instant::now(), now.clone()))
+                // If CPU time has decreased, the node has restarted and its counters are not comparable.
+                && then.usage.user_ms <= now.usage.user_ms
+            {
+                activity = Some(activity_between(&then, now, sampled_at.elapsed()));
+                if let Some(status) = status.as_ref().filter(|status| status.leader == Some(status.slot))
+                    && status.term >= leader_term
+                {
+                    (stages, leader_term) = (stages_between(&then, now), status.term);
                 }
             }
-            nodes.push(view);
+            nodes.push(TopNodeView {
+                slot: node.slot,
+                name: node.name.clone(),
+                status: status.clone(),
+                activity,
+            });
         }
         let rates = nodes.iter().filter_map(|node| Some(node.activity?.rate));
         self.rates.push_back(rates.max().unwrap_or(0));
         while self.rates.len() > RATE_HISTORY_LEN {
             self.rates.pop_front();
         }
-        let reports = nodes.iter().map(|node| NodeReport {
-            slot: node.slot,
-            name: &node.name,
-            table: tables.get(&node.slot),
-        });
-        let connectivity = Connectivity::new(&Vec::from_iter(reports));
+        let reports = probed.map(|(node, probe)| (node.slot, node.name.as_str(), probe.links.as_ref()));
         Ok(TopView {
             network: self.network.clone(),
-            connectivity,
+            connectivity: Connectivity::new(&Vec::from_iter(reports)),
             nodes,
             rates: self.rates.clone(),
             stages,
