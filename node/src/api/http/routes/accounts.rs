@@ -73,8 +73,7 @@ pub(in crate::api::http) struct HoldPage {
     params(
         spec::DottedNamespace, spec::Asset,
         ("owner" = Option<String>, Query, description = "Only the accounts of this owner"),
-        spec::After, spec::At,
-        spec::Limit, spec::Consistency,
+        spec::After, spec::At, spec::Limit, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The accounts; a short or empty page may still have a `next`", body = AccountPage),
@@ -154,8 +153,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
         spec::DottedNamespace, spec::Asset,
         ("owner" = Option<String>, Query, description = "Only the holds that this owner has placed"),
         ("account" = Option<String>, Query, description = "Only the holds with this account as payer or payee"),
-        spec::After, spec::At,
-        spec::Limit, spec::Consistency,
+        spec::After, spec::At, spec::Limit, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The holds; a short or empty page may still have a `next`", body = HoldPage),

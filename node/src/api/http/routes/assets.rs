@@ -50,10 +50,7 @@ pub(in crate::api::http) struct NameMatches {
     path = "/v1/assets/{namespace}",
     operation_id = "list_assets",
     tag = "assets",
-    params(
-        spec::DottedNamespace, spec::After,
-        spec::At, spec::Limit, spec::Consistency,
-    ),
+    params(spec::DottedNamespace, spec::After, spec::At, spec::Limit, spec::Consistency),
     responses(
         (status = 200, description = "The assets; a short or empty page may still have a `next`", body = AssetPage),
         (status = 404, description = "The namespace has no assets policy, or this node lacks that height"),
@@ -82,10 +79,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     path = "/v1/assets/{namespace}/{asset}",
     operation_id = "get_asset",
     tag = "assets",
-    params(
-        spec::DottedNamespace, spec::Asset,
-        spec::At, spec::Consistency,
-    ),
+    params(spec::DottedNamespace, spec::Asset, spec::At, spec::Consistency),
     responses(
         (status = 200, description = "The asset", body = AssetAtHeight),
         (status = 404, description = "There is no such asset, or this node lacks that height"),

@@ -72,8 +72,7 @@ pub(in crate::api::http) struct EntryPage {
         ("end" = Option<String>, Query,
             description = "Only keys that sort before this one, in either direction; percent-encoded bytes"),
         ("reverse" = Option<bool>, Query, description = "Lists the keys in descending order; default false"),
-        spec::After, spec::At,
-        spec::Limit, spec::Consistency,
+        spec::After, spec::At, spec::Limit, spec::Consistency,
     ),
     responses(
         (status = 200, description = "The entries; a short or empty page may still have a `next`", body = EntryPage),
@@ -121,10 +120,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     path = "/v1/state/{namespace}/{key}",
     operation_id = "get_state",
     tag = "state",
-    params(
-        spec::Namespace, spec::Key,
-        spec::At, spec::Consistency,
-    ),
+    params(spec::Namespace, spec::Key, spec::At, spec::Consistency),
     responses(
         (status = 200, description = "The value; raw bytes come with Quipu-Height, Quipu-Version and Quipu-In-Doubt",
             content(
