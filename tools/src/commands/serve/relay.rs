@@ -1,18 +1,16 @@
 //! `relay`: finishes the intents that their clients have left in doubt, and keeps links up to date.
 
-mod search;
+mod relayer;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::Args;
-use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
-use quipu_client::linked::{Ledgers, LinkedError, Phase};
-use quipu_ledger::intent::{Decision, IntentId, SignedIntent};
+use quipu_client::linked::Ledgers;
+use quipu_ledger::intent::Decision;
 use serde_json::json;
 
-use self::search::{Outages, Search};
+use self::relayer::{RelayEvent, RelayPass, Relayer};
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -20,12 +18,10 @@ use crate::output::format::read_duration;
 use crate::session::READ_TIMEOUT;
 use crate::session::ledgers::LedgerArgs;
 
-/// The pause between two searches for intents in doubt.
+/// The pause between two passes.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often links are advanced.
-const LINK_INTERVAL: Duration = Duration::from_secs(30);
-/// The number of intents that are relayed at once.
-const CONCURRENCY: usize = 32;
+const IN_DOUBT_HINT: &str =
+    "`quipu intent show` shows where its keys are still locked; run the relay again once all its ledgers respond";
 
 /// Finish the intents that are in doubt.
 #[derive(Args, Debug)]
@@ -40,123 +36,72 @@ pub(crate) struct Relay {
     ledgers: LedgerArgs,
 }
 
-/// What one pass could not do.
-#[derive(Default)]
-struct Problems {
-    messages: BTreeSet<String>,
-    /// The first one that makes `--once` fail.
-    failure: Option<CliError>,
-}
-
-impl Problems {
-    fn add(&mut self, error: LinkedError, is_failure: bool) {
-        self.messages.insert(error.to_string());
-        if is_failure {
-            self.failure.get_or_insert_with(|| error.into());
-        }
-    }
-}
-
 impl Relay {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         self.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
-            let (given, mut reported) = (ledgers.known(), BTreeSet::new());
-            let (mut first_seen, mut advanced_at) = (BTreeMap::new(), None::<Instant>);
-            let mut search = Search::default();
-            loop {
-                let mut problems = Problems::default();
-                let open = search.run(ledgers).await;
-                for (network, error) in &search.failures {
-                    problems.add(error.clone(), given.iter().any(|given| given.network() == *network));
-                }
-                first_seen.retain(|id, _| open.contains_key(id));
-                let is_due = |(id, _): &(IntentId, SignedIntent)| {
-                    first_seen.entry(*id).or_insert_with(Instant::now).elapsed() >= self.after || self.once
-                };
-                let due = Vec::from_iter(open.into_iter().filter(is_due));
-                finish(ledgers, &search.down, &due, &mut problems, output).await?;
-                if advanced_at.is_none_or(|at| at.elapsed() >= LINK_INTERVAL) {
-                    advance_links(ledgers, &search.down, &mut problems, output).await?;
-                    advanced_at = Some(Instant::now());
-                }
-                for message in problems.messages.difference(&reported) {
-                    output.note(format_args!("warning: {message}"));
-                }
-                if self.once {
-                    if due.is_empty() && problems.failure.is_none() {
-                        let scope = if search.failures.is_empty() {
-                            ""
-                        } else {
-                            " on the ledgers that responded"
-                        };
-                        output.note(format_args!("no intent is in doubt{scope}"));
-                    }
-                    return problems.failure.map_or(Ok(()), Err);
-                }
-                reported = problems.messages;
-                tokio::time::sleep(INTERVAL).await;
+            if self.once {
+                return relay_once(ledgers, output).await;
             }
+            self.keep_relaying(ledgers, output).await
         })
     }
-}
 
-/// Relays each intent, and prints a line for each one that has ended.
-async fn finish(
-    ledgers: &Ledgers,
-    down: &Outages,
-    due: &[(IntentId, SignedIntent)],
-    problems: &mut Problems,
-    output: Output,
-) -> Result<(), CliError> {
-    // `--timeout` is that of one request, and a step takes three: a read, a proof and the transaction.
-    let timeout = ledgers.first().timeout;
-    let timeout = timeout.saturating_mul(3).min(READ_TIMEOUT).max(timeout);
-    let relay = async |(id, signed): &(IntentId, SignedIntent)| {
-        let mut run = ledgers.relay(signed);
-        down.iter()
-            .for_each(|(network, cause)| run.skip(*network, cause.clone()));
-        run.run(Phase::Finished, timeout).await?;
-        Ok((*id, run.progress().decision.map(Decision::name)))
-    };
-    let mut results = stream::iter(due).map(relay).buffer_unordered(CONCURRENCY);
-    while let Some(result) = results.next().await {
-        match result {
-            Ok((id, decision)) => {
-                let json = json!({"id": id.to_string(), "decision": decision});
-                output.data(&json, format!("{id}  {}", decision.unwrap_or_default()))?;
-            }
-            Err(error) => problems.add(error, true),
+    async fn keep_relaying(&self, ledgers: &Ledgers, output: Output) -> Result<(), CliError> {
+        let (mut relayer, mut warned) = (Relayer::new(ledgers, self.after), BTreeSet::new());
+        loop {
+            let pass = relayer.pass(|event| print(event, output)).await?;
+            warned = warn(&pass, &warned, output);
+            tokio::time::sleep(INTERVAL).await;
         }
     }
-    if let Some(failure) = problems.failure.as_mut().filter(|failure| failure.code == "in_doubt") {
-        *failure = CliError::new(ExitKind::Unavailable, "in_doubt", &failure.message).hint(
-            "`quipu intent show` shows where its keys are still locked; run the relay again once all its ledgers respond",
-        );
+}
+
+async fn relay_once(ledgers: &Ledgers, output: Output) -> Result<(), CliError> {
+    let (given, mut relayer) = (ledgers.known(), Relayer::new(ledgers, Duration::ZERO));
+    let pass = relayer.pass(|event| print(event, output)).await?;
+    warn(&pass, &BTreeSet::new(), output);
+    let unreachable = given.iter().filter_map(|given| pass.unreachable.get(&given.network()));
+    match unreachable
+        .chain(&pass.intent_errors)
+        .next()
+        .cloned()
+        .map(CliError::from)
+    {
+        Some(failure) if failure.code == "in_doubt" => {
+            return Err(CliError::new(ExitKind::Unavailable, "in_doubt", failure.message).hint(IN_DOUBT_HINT));
+        }
+        Some(failure) => return Err(failure),
+        None if pass.in_doubt > 0 => {}
+        None if pass.unreachable.is_empty() => output.note("no intent is in doubt"),
+        None => output.note("no intent is in doubt on the ledgers that responded"),
     }
     Ok(())
 }
 
-/// Advances every link between two known ledgers, so that none goes on trusting voters that have left.
-async fn advance_links(
-    ledgers: &Ledgers,
-    down: &Outages,
-    problems: &mut Problems,
-    output: Output,
-) -> Result<(), CliError> {
-    let mut known = ledgers.known();
-    known.retain(|ledger| !down.contains_key(&ledger.network()));
-    let pairs = known.iter().flat_map(|from| known.iter().map(move |to| (from, to)));
-    let pairs = Vec::from_iter(pairs.filter(|(from, to)| from.network() != to.network()));
-    let results = join_all(pairs.iter().map(|(from, to)| from.advance_link(to))).await;
-    for ((from, to), result) in pairs.into_iter().zip(results) {
-        match result {
-            Ok(true) => {
-                let json = json!({"ledger": from.name, "advanced": to.name});
-                output.data(&json, format!("{}: advanced the link to {}", from.name, to.name))?;
-            }
-            Ok(false) | Err(LinkedError::NotLinked(..)) => {}
-            Err(error) => problems.add(error, false),
+fn print(event: RelayEvent<'_>, output: Output) -> Result<(), CliError> {
+    match event {
+        RelayEvent::Finished(id, decision) => {
+            let decision = decision.map(Decision::name);
+            let json = json!({"id": id.to_string(), "decision": decision});
+            output.data(&json, format!("{id}  {}", decision.unwrap_or_default()))
+        }
+        RelayEvent::LinkAdvanced(from, to) => {
+            let json = json!({"ledger": from.name, "advanced": to.name});
+            output.data(&json, format!("{}: advanced the link to {}", from.name, to.name))
         }
     }
-    Ok(())
+}
+
+/// Prints the errors of `pass` that are not among those of the `previous` pass, and returns them all.
+fn warn(pass: &RelayPass, previous: &BTreeSet<String>, output: Output) -> BTreeSet<String> {
+    let errors = pass
+        .unreachable
+        .values()
+        .chain(&pass.intent_errors)
+        .chain(&pass.link_errors);
+    let messages = BTreeSet::from_iter(errors.map(ToString::to_string));
+    for message in messages.difference(previous) {
+        output.note(format_args!("warning: {message}"));
+    }
+    messages
 }

@@ -1,7 +1,8 @@
-//! The relay's repeated search for intents in doubt. It waits for a ledger that is down only once, and then probes it
+//! The relayer's repeated search for intents in doubt. It waits for a ledger that is down only once, and then probes it
 //! in the background.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quipu_client::linked::{Ledger, Ledgers, LinkedError};
@@ -9,13 +10,13 @@ use quipu_crypto::id::NetworkId;
 use quipu_ledger::intent::{IntentId, SignedIntent};
 use tokio::task::JoinHandle;
 
-use super::INTERVAL;
-
+/// The pause between two probes of a ledger that is down.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// No further links are followed once this many ledgers are known.
 const MAX_LEDGERS: usize = 256;
 
 /// Ledgers, each with the error of its last request.
-pub(super) type Outages = BTreeMap<NetworkId, LinkedError>;
+type Outages = BTreeMap<NetworkId, LinkedError>;
 
 #[derive(Default)]
 pub(super) struct Search {
@@ -77,6 +78,6 @@ impl Drop for Search {
 
 async fn probe(ledger: Ledger) {
     while ledger.contacts().await.is_err() {
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
 }
