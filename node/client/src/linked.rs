@@ -1,7 +1,8 @@
 //! Several ledgers at once: atomic transactions across them, and sharded namespaces.
 //!
 //! [`Ledgers`] has a connection to each [`Ledger`], and finds further ones through their links. [`IntentRun`] carries
-//! one intent through three-phase commit. [`Shards`] routes the keys of a sharded namespace, and moves its buckets.
+//! one intent through three-phase commit, and a [`Relayer`] finishes those that clients have abandoned. [`Shards`]
+//! routes the keys of a sharded namespace, and moves its buckets.
 //!
 //! Everything here can be interrupted and repeated by any member, because all progress is in the ledgers' states.
 
@@ -11,6 +12,7 @@ mod ledger;
 mod ledgers;
 mod mover;
 mod proofs;
+mod relayer;
 mod routes;
 mod rules;
 mod settle;
@@ -23,6 +25,7 @@ pub use self::intents::{IntentRun, Phase};
 pub use self::ledger::Ledger;
 pub use self::ledgers::Ledgers;
 pub use self::mover::MoveProgress;
+pub use self::relayer::{RelayEvent, RelayPass, Relayer};
 pub use self::shard_reads::{KeyHistory, ShardListing};
 pub use self::shard_writes::Written;
 pub use self::shards::{ShardState, Shards};

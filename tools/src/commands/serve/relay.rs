@@ -1,16 +1,13 @@
 //! `relay`: finishes the intents that their clients have left in doubt, and keeps links up to date.
 
-mod relayer;
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use quipu_client::linked::Ledgers;
+use quipu_client::linked::{Ledgers, RelayEvent, RelayPass, Relayer};
 use quipu_ledger::intent::Decision;
 use serde_json::json;
 
-use self::relayer::{RelayEvent, RelayPass, Relayer};
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -89,6 +86,7 @@ fn print(event: RelayEvent<'_>, output: Output) -> Result<(), CliError> {
             let json = json!({"ledger": from.name, "advanced": to.name});
             output.data(&json, format!("{}: advanced the link to {}", from.name, to.name))
         }
+        _ => Ok(()),
     }
 }
 

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use quipu_client::linked::{Ledger, Ledgers, LinkedError, Phase};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::intent::{Decision, IntentId, SignedIntent};
 
 use self::search::Search;
+use super::{Ledger, Ledgers, LinkedError, Phase};
 
 /// How often links are advanced.
 const LINK_INTERVAL: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Finishes the intents in doubt on some ledgers, and on all that their links lead to.
 ///
 /// The caller repeats [`Self::pass`]. It may cancel a pass at any point, and several relayers may run at once.
-pub(crate) struct Relayer<'a> {
+pub struct Relayer<'a> {
     ledgers: &'a Ledgers,
     delay: Duration,
     search: Search,
@@ -34,7 +34,7 @@ pub(crate) struct Relayer<'a> {
 /// Something that a [`Relayer`] has done.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
-pub(crate) enum RelayEvent<'a> {
+pub enum RelayEvent<'a> {
     /// The intent has ended on all its ledgers, with this decision.
     Finished(IntentId, Option<Decision>),
     /// The first ledger's link to the second now names the second's current voters.
@@ -44,21 +44,21 @@ pub(crate) enum RelayEvent<'a> {
 /// What one pass of a [`Relayer`] has found, and what it could not do.
 #[derive(Debug, Default)]
 #[non_exhaustive]
-pub(crate) struct RelayPass {
+pub struct RelayPass {
     /// The number of intents that were in doubt when the pass began.
-    pub(crate) in_doubt: usize,
+    pub in_doubt: usize,
     /// The ledgers whose intents could not be listed.
-    pub(crate) unreachable: BTreeMap<NetworkId, LinkedError>,
+    pub unreachable: BTreeMap<NetworkId, LinkedError>,
     /// Why intents were not finished.
-    pub(crate) intent_errors: Vec<LinkedError>,
+    pub intent_errors: Vec<LinkedError>,
     /// Why links were not advanced.
-    pub(crate) link_errors: Vec<LinkedError>,
+    pub link_errors: Vec<LinkedError>,
 }
 
 impl<'a> Relayer<'a> {
     /// A relayer that leaves an intent to its client for `delay` after first seeing it.
     #[must_use]
-    pub(crate) fn new(ledgers: &'a Ledgers, delay: Duration) -> Self {
+    pub fn new(ledgers: &'a Ledgers, delay: Duration) -> Self {
         Self {
             ledgers,
             delay,
@@ -73,10 +73,7 @@ impl<'a> Relayer<'a> {
     ///
     /// # Errors
     /// Only an error of `report`, which ends the pass.
-    pub(crate) async fn pass<E>(
-        &mut self,
-        mut report: impl FnMut(RelayEvent<'_>) -> Result<(), E>,
-    ) -> Result<RelayPass, E> {
+    pub async fn pass<E>(&mut self, mut report: impl FnMut(RelayEvent<'_>) -> Result<(), E>) -> Result<RelayPass, E> {
         let mut open = self.search.run(self.ledgers).await;
         let mut pass = RelayPass {
             in_doubt: open.len(),
@@ -93,6 +90,7 @@ impl<'a> Relayer<'a> {
                 Err(error) => pass.intent_errors.push(error),
             }
         }
+        drop(results);
         if self.links_advanced_at.is_none_or(|at| at.elapsed() >= LINK_INTERVAL) {
             pass.link_errors = self.advance_links(report).await?;
             self.links_advanced_at = Some(Instant::now());

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_client::linked::{Ledger, Ledgers, LinkedError};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::intent::{IntentId, SignedIntent};
 use tokio::task::JoinHandle;
+
+use crate::linked::{Ledger, Ledgers, LinkedError};
 
 /// The pause between two probes of a ledger that is down.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
