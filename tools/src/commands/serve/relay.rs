@@ -1,13 +1,22 @@
 //! `relay`: finishes the intents that their clients have left in doubt, and keeps links up to date.
 
+mod metrics;
+
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use parking_lot::Mutex;
 use quipu_client::linked::{Ledgers, RelayEvent, RelayPass, Relayer};
 use quipu_ledger::intent::Decision;
+use quipu_node::server::Shutdown;
+use quipu_node::server::metrics::render;
 use serde_json::json;
 
+use self::metrics::{METRICS, RelayStats};
+use super::metrics::serve_metrics;
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -29,6 +38,9 @@ pub(crate) struct Relay {
     /// Leave an intent to its client for this long after first seeing it. It does not apply with --once.
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = read_duration)]
     after: Duration,
+    /// Serve Prometheus metrics at /metrics on this TCP address.
+    #[arg(long, value_name = "IP:PORT", conflicts_with = "once")]
+    metrics: Option<SocketAddr>,
     #[command(flatten)]
     ledgers: LedgerArgs,
 }
@@ -39,14 +51,24 @@ impl Relay {
             if self.once {
                 return relay_once(ledgers, output).await;
             }
-            self.keep_relaying(ledgers, output).await
+            // A pass can stop anywhere, because all its progress is in the ledgers.
+            let result = Shutdown::listen()?.run_until(self.keep_relaying(ledgers, output)).await;
+            result.unwrap_or(Ok(()))
         })
     }
 
     async fn keep_relaying(&self, ledgers: &Ledgers, output: Output) -> Result<(), CliError> {
+        let stats = Arc::new(Mutex::new(RelayStats::default()));
+        let scraped = Arc::clone(&stats);
+        let _server = serve_metrics(self.metrics, move || render(METRICS, &scraped.lock()))?;
         let (mut relayer, mut warned) = (Relayer::new(ledgers, self.after), BTreeSet::new());
         loop {
-            let pass = relayer.pass(|event| print(event, output)).await?;
+            let pass = relayer.pass(|event| {
+                stats.lock().record_event(event);
+                print(event, output)
+            });
+            let pass = pass.await?;
+            stats.lock().record_pass(&pass, ledgers.known().len());
             warned = warn(&pass, &warned, output);
             tokio::time::sleep(INTERVAL).await;
         }

@@ -1,13 +1,14 @@
 //! Links, relays and imports while one of three ledgers is down, and after buckets have moved.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quipu_client::linked::{Ledger, Ledgers, LinkedError, Phase};
 use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::key_file;
 use quipu_ledger::intent::IntentStatus;
-use quipu_testkit::{Process, wait_for, wait_until};
+use quipu_testkit::{Process, http, reserve_address, wait_for, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -87,21 +88,40 @@ fn a_ledger_that_is_down_keeps_only_its_own_locks() {
     assert_eq!(in_doubt(&net, "."), 4);
     signal(&south, Signal::STOP);
     finish_one_with_the_library(&net);
-    let relay = net.command(&words("--network east relay --timeout 1s --after 1ms"));
-    let relay = Process::spawn(relay, &net.path("relay.log"));
+    let metrics = reserve_address();
+    let line = format!("--network east relay --timeout 1s --after 1ms --metrics {metrics}");
+    let relay = Process::spawn(net.command(&words(&line)), &net.path("relay.log"));
     wait_until("the ledgers that are up have no locks", || {
         in_doubt(&net, "north") + in_doubt(&net, "east") == 0
     });
+    let metric = |name| relay_metric(metrics, name);
+    wait_until("the metrics show the outage", || {
+        ["ledgers", "unreachable_ledgers", "intents_in_doubt"].map(metric) == [3, 1, 0]
+    });
+    let errors = metric("errors_total");
+    assert!(errors > 0, "the intent cannot end on the third ledger");
     signal(&south, Signal::CONT);
     wait_until("the third has none", || in_doubt(&net, "south") == 0);
+    // A slow commit may take effect after the relayer has counted a timeout.
+    wait_until("the metrics show the recovery", || {
+        metric("unreachable_ledgers") == 0 && metric("commits_total") + metric("errors_total") >= errors + 2
+    });
+    assert_eq!(metric("aborts_total"), 0);
     assert_eq!(net.ok("--network south get a")["value"], "1");
 
     // Only `south` has the locks of this intent, and `east` has no link to it.
     north("intent new c --home north --leg south client leg --deadline 1h");
-    drop(relay);
+    assert!(relay.terminate().success(), "SIGTERM ends the relayer cleanly");
     north("intent sign c");
     north("intent send c --until prepared");
     assert_eq!(net.ok("--network east relay --once")["decision"], "commit");
+}
+
+/// Scrapes the relayer's metric `quipu_relay_NAME`.
+fn relay_metric(address: SocketAddr, name: &str) -> u64 {
+    let (page, series) = (http::get(address, "/metrics").text(), format!("quipu_relay_{name} "));
+    let value = page.lines().find_map(|line| line.strip_prefix(&series));
+    value.expect(&page).parse().unwrap()
 }
 
 /// Relays an intent with a timeout that is shorter than that of a request.
