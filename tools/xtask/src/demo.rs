@@ -97,19 +97,15 @@ fn start(runner: &Runner) -> anyhow::Result<()> {
     runner.exports().iter().for_each(|line| println!("$ {line}"));
     runner.show(&["network", "up", "--nodes", "3", "--dir", runner.network(), "--detach"])?;
     runner.show(&["network", "status"])?;
-    let pids = pids(runner)?;
-    ensure!(
-        pids.len() == NODES.len(),
-        "expected three running nodes, but the status lists {} processes",
-        pids.len()
-    );
-    Ok(())
+    pids(runner).map(drop)
 }
 
-/// Returns the process ids of the running nodes.
+/// Returns the process ids of the nodes, which must all be running.
 fn pids(runner: &Runner) -> anyhow::Result<Vec<u64>> {
     let status = runner.json(&["network", "status"])?;
-    Ok(nodes(&status).filter_map(|node| node.get("pid")?.as_u64()).collect())
+    let pids = Vec::from_iter(nodes(&status).filter_map(|node| node.get("pid")?.as_u64()));
+    ensure!(pids.len() == NODES.len(), "expected three running nodes: {status}");
+    Ok(pids)
 }
 
 /// Imports the data set, as one signed transaction for each record.
@@ -208,11 +204,6 @@ fn restart_node(runner: &Runner, killed: &str) -> anyhow::Result<()> {
 fn stop(runner: &Runner) -> anyhow::Result<()> {
     runner.heading("The network stops");
     let pids = pids(runner)?;
-    ensure!(
-        pids.len() == NODES.len(),
-        "expected three running nodes after the restart, but the status lists {} processes",
-        pids.len()
-    );
     runner.show(&["network", "down"])?;
     runner.wait_until("every node process has exited", || {
         let alive = |pid: &u64| command::output_of("sh", ["-c", &format!("kill -0 {pid} && echo yes")]).is_some();
@@ -233,7 +224,7 @@ fn verify(runner: &Runner) -> anyhow::Result<()> {
         tips.push(text(&runner.json(&["verify", &data, "--genesis", &genesis])?, "/tip")?);
     }
     ensure!(
-        tips.windows(2).all(|two| two.first() == two.last()),
+        all_equal(&tips),
         "the three copies are valid, but their tips differ: {tips:?}"
     );
     Ok(())

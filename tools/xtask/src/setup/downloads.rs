@@ -55,31 +55,25 @@ pub(crate) fn postgresql(target: &Path) -> Option<PathBuf> {
 
 /// nginx. Its directory is often not on the `PATH`, and it prints its version to standard error.
 pub(super) fn nginx(target: &Path) -> Option<PathBuf> {
-    let places = [
-        "nginx".into(),
-        "/usr/sbin/nginx".into(),
-        target.join("nginx/usr/sbin/nginx"),
-    ];
-    places.into_iter().find(|program: &PathBuf| {
-        let output = Command::new(program).arg("-v").output();
-        output.is_ok_and(|output| output.status.success())
-    })
+    let unpacked = target.join("nginx/usr/sbin/nginx");
+    first_that_runs(["nginx".into(), "/usr/sbin/nginx".into(), unpacked], "-v")
 }
 
 /// SeaweedFS, the S3 server. Our own copy is preferred, because the options differ between versions.
 pub(super) fn seaweedfs(target: &Path) -> Option<PathBuf> {
-    let places = [target.join("seaweedfs/bin/weed"), "weed".into()];
-    places.into_iter().find(|program: &PathBuf| {
-        let output = Command::new(program).arg("version").output();
-        output.is_ok_and(|output| output.status.success())
-    })
+    first_that_runs([target.join("seaweedfs/bin/weed"), "weed".into()], "version")
 }
 
 fn find(name: &str, folder: &Path) -> Option<PathBuf> {
-    let places = [PathBuf::from(name), folder.join(name)];
-    places
+    first_that_runs([name.into(), folder.join(name)], "--version")
+}
+
+/// The first of `programs` that succeeds with `argument`.
+fn first_that_runs(programs: impl IntoIterator<Item = PathBuf>, argument: &str) -> Option<PathBuf> {
+    let run = |program: &PathBuf| Command::new(program).arg(argument).output();
+    programs
         .into_iter()
-        .find(|program| command::output_of(&program.display().to_string(), ["--version"]).is_some())
+        .find(|program| run(program).is_ok_and(|output| output.status.success()))
 }
 
 pub(super) fn install_cargo_deb(target: &Path) {

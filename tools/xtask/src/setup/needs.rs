@@ -29,6 +29,8 @@ pub(super) struct Need {
 }
 
 const WITH_NPM: &str = "with `npm ci` into the checkout";
+const BY_UNPACKING: &str = "by unpacking it from Debian into the target folder";
+const FROM_SOURCE: &str = "from source into the target folder";
 const FROM_PYPI: &str = "from PyPI into the target folder";
 const FROM_CONDA_FORGE: &str = "from conda-forge into the target folder, if micromamba is installed";
 
@@ -44,6 +46,16 @@ macro_rules! conda_forge {
             install: Some((FROM_CONDA_FORGE, |target| $tool.install(target))),
             optional: true,
         }
+    };
+}
+
+/// A [`debian`] need that is met if a program accepts `--version`. By default the program has the package's name.
+macro_rules! program {
+    ($package:literal, $why:literal) => {
+        program!($package, $why, $package)
+    };
+    ($package:literal, $why:literal, $program:literal) => {
+        debian($package, $why, |_| version($program, &["--version"]))
     };
 }
 
@@ -69,9 +81,11 @@ pub(super) const BUILD: &[Need] = &[
     },
 ];
 
-const DPKG_DEV: Need = debian("dpkg-dev", "finds the libraries that the package depends on", |_| {
-    version("dpkg-shlibdeps", &["--version"])
-});
+const DPKG_DEV: Need = program!(
+    "dpkg-dev",
+    "finds the libraries that the package depends on",
+    "dpkg-shlibdeps"
+);
 
 const CARGO_DEB: Need = Need {
     name: "cargo-deb",
@@ -79,7 +93,7 @@ const CARGO_DEB: Need = Need {
     advice: "cargo install --locked cargo-deb",
     find: |target| location(downloads::cargo_deb(target)),
     package: None,
-    install: Some(("from source into the target folder", downloads::install_cargo_deb)),
+    install: Some((FROM_SOURCE, downloads::install_cargo_deb)),
     optional: true,
 };
 
@@ -108,43 +122,24 @@ const HELM: Need = conda_forge!(conda::HELM, "packages and renders the chart");
 pub(super) const PACKAGE: &[Need] = &[DPKG_DEV, CARGO_DEB];
 
 pub(super) const TESTS: &[Need] = &[
-    Need {
-        optional: false,
-        ..debian("openssl", "reads our key files in a test", |_| {
-            version("openssl", &["version"])
-        })
-    },
-    debian("curl", "runs the manual's HTTP examples", |_| {
-        version("curl", &["--version"])
-    }),
+    required(debian("openssl", "reads our key files in a test", |_| {
+        version("openssl", &["version"])
+    })),
+    program!("curl", "runs the manual's HTTP examples"),
     debian("openssh-client", "holds keys in its agent", |_| {
         location(quipu_testkit::find_program("ssh-agent"))
     }),
-    debian("sqlite3", "runs the manual's SQL queries", |_| {
-        version("sqlite3", &["--version"])
-    }),
-    debian("age", "opens a vault file in a test", |_| {
-        version("age", &["--version"])
-    }),
-    debian("strace", "simulates power cuts and disk errors", |_| {
-        version("strace", &["--version"])
-    }),
+    program!("sqlite3", "runs the manual's SQL queries"),
+    program!("age", "opens a vault file in a test"),
+    program!("strace", "simulates power cuts and disk errors"),
     debian("iproute2", "puts nodes into network namespaces", |_| {
         version("ip", &["-V"])
     }),
     debian("libfaketime", "gives nodes wrong clocks", |_| faketime()),
-    debian("qemu-user", "emulates old processors", |_| {
-        version("qemu-x86_64", &["--version"])
-    }),
-    debian("chromium", "tests the explorer", |_| {
-        version("chromium", &["--version"])
-    }),
-    debian("chromium-headless-shell", "tests the explorer faster", |_| {
-        version("chromium-headless-shell", &["--version"])
-    }),
-    debian("systemd", "checks the package's unit file", |_| {
-        version("systemd-analyze", &["--version"])
-    }),
+    program!("qemu-user", "emulates old processors", "qemu-x86_64"),
+    program!("chromium", "tests the explorer"),
+    program!("chromium-headless-shell", "tests the explorer faster"),
+    program!("systemd", "checks the package's unit file", "systemd-analyze"),
     PYTHON_PACKAGES,
     NODE,
     Need {
@@ -200,10 +195,7 @@ pub(super) const TESTS: &[Need] = &[
         advice: "put prometheus and promtool on the PATH",
         find: |target| location(downloads::promtool(target).and(downloads::prometheus(target))),
         package: None,
-        install: Some((
-            "by unpacking Debian's package into the target folder",
-            downloads::install_prometheus,
-        )),
+        install: Some((BY_UNPACKING, downloads::install_prometheus)),
         optional: true,
     },
     Need {
@@ -212,10 +204,7 @@ pub(super) const TESTS: &[Need] = &[
         advice: "put nginx on the PATH",
         find: |target| location(downloads::nginx(target)),
         package: None,
-        install: Some((
-            "by unpacking Debian's package into the target folder",
-            downloads::install_nginx,
-        )),
+        install: Some((BY_UNPACKING, downloads::install_nginx)),
         optional: true,
     },
     Need {
@@ -224,10 +213,7 @@ pub(super) const TESTS: &[Need] = &[
         advice: "put the folder with PostgreSQL's initdb, postgres and psql on the PATH",
         find: |target| location(downloads::postgresql(target)),
         package: None,
-        install: Some((
-            "by unpacking Debian's packages into the target folder",
-            downloads::install_postgresql,
-        )),
+        install: Some((BY_UNPACKING, downloads::install_postgresql)),
         optional: true,
     },
     Need {
@@ -289,12 +275,7 @@ pub(super) const SBOM: &[Need] = &[Need {
     why: "validates the software bill of materials",
     advice: "check that pip can reach PyPI",
     find: |target| {
-        location(
-            downloads::cyclonedx_folder(target)
-                .join("cyclonedx")
-                .canonicalize()
-                .ok(),
-        )
+        location(Some(downloads::cyclonedx_folder(target).join("cyclonedx")).filter(|folder| folder.exists()))
     },
     package: None,
     install: Some((FROM_PYPI, downloads::install_cyclonedx)),
@@ -350,10 +331,7 @@ pub(super) const PKCS11: &[Need] = &[
             location((module.exists() && target.join(SshAgent::SOFTHSM_UTIL).exists()).then_some(module))
         },
         package: None,
-        install: Some((
-            "by unpacking Debian's packages into the target folder",
-            downloads::install_softhsm,
-        )),
+        install: Some((BY_UNPACKING, downloads::install_softhsm)),
         optional: false,
     },
 ];
@@ -364,10 +342,7 @@ pub(super) const ETCD: Need = Need {
     advice: "put etcd 3.4 or later on the PATH",
     find: |target| version(&downloads::etcd(target)?.to_string_lossy(), &["--version"]),
     package: None,
-    install: Some((
-        "by unpacking Debian's package into the target folder",
-        downloads::install_etcd,
-    )),
+    install: Some((BY_UNPACKING, downloads::install_etcd)),
     optional: false,
 };
 
@@ -377,10 +352,7 @@ pub(super) const SEMVER: &[Need] = &[Need {
     advice: "cargo install --locked cargo-semver-checks",
     find: |target| location(downloads::cargo_semver_checks(target)),
     package: None,
-    install: Some((
-        "from source into the target folder",
-        downloads::install_cargo_semver_checks,
-    )),
+    install: Some((FROM_SOURCE, downloads::install_cargo_semver_checks)),
     optional: true,
 }];
 
