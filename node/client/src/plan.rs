@@ -137,17 +137,8 @@ impl Plan {
 
     /// Appends a step.
     pub async fn add(&mut self, step: &Step) -> Result<(), PlanError> {
-        let (operations, instruction) = self.translate(step).await?;
-        self.steps.push(PlannedStep {
-            operations,
-            instruction,
-        });
-        Ok(())
-    }
-
-    async fn translate(&mut self, step: &Step) -> Result<(Vec<Operation>, Option<Prepared>), PlanError> {
         let context = &mut self.context;
-        Ok(match step {
+        let (operations, instruction) = match step {
             Step::Operation(operation) => (vec![operation.clone()], None),
             Step::Instruction(draft) => {
                 if draft.action.needs_level_4() {
@@ -172,25 +163,27 @@ impl Plan {
                 let owners = owners_of(namespace).map_err(|error| PlanError::invalid(error, ""))?;
                 (owner.hand_over(&owners, key).into(), None)
             }
-        })
+        };
+        self.steps.push(PlannedStep {
+            operations,
+            instruction,
+        });
+        Ok(())
     }
 
     /// Makes the last step the same instruction each time that it is planned. If it has no id, it gets `default_id`. If
     /// it depends on the clock or on a balance and has been made before, it takes the stored form.
     pub async fn make_repeatable(&mut self, default_id: Option<&Name>) -> Result<(), PlanError> {
-        let Some(PlannedStep {
-            operations,
-            instruction: Some(prepared),
-            ..
-        }) = self.steps.last_mut()
-        else {
+        let Some(step) = self.steps.last_mut() else {
+            return Ok(());
+        };
+        let Some(prepared) = &mut step.instruction else {
             return Ok(());
         };
         if let Some(id) = default_id.filter(|_| prepared.has_random_id) {
             (prepared.id.id, prepared.has_random_id) = (id.clone(), false);
         }
-        let is_take_over = matches!(prepared.instruction.action, AssetAction::TakeOver { .. });
-        if !prepared.has_random_id && (prepared.has_relative_deadline || is_take_over) {
+        if !prepared.has_random_id && (prepared.has_relative_deadline || prepared.is_take_over()) {
             let assets = self.context.assets(&prepared.namespace).await?;
             if let Some(stored) = assets.instruction(&prepared.id).await?
                 && prepared.is_repeat_of(&stored.value)
@@ -198,7 +191,7 @@ impl Plan {
                 prepared.instruction = stored.value;
             }
         }
-        *operations = vec![prepared.to_put()];
+        step.operations = vec![prepared.to_put()];
         Ok(())
     }
 
@@ -321,27 +314,20 @@ impl Plan {
     /// What the user should know once the transaction has been applied.
     #[must_use]
     pub fn warnings(&self) -> BTreeSet<String> {
-        let (mut warnings, all) = (self.departed_payees(), instructions_of(&self.steps));
-        if all
-            .iter()
-            .any(|it| matches!(it.instruction.action, AssetAction::TakeOver { .. }))
-        {
+        let all = instructions_of(&self.steps);
+        // The ledger still credits an account whose owner has left.
+        let payees = all.iter().filter_map(|it| Some(&it.payment()?.to));
+        let departed = payees.filter(|payee| !payee.owner.is_listed_in(&self.context.membership));
+        let mut warnings = BTreeSet::from_iter(departed.map(|payee| {
+            let (cause, payee) = (self.context.departure(&payee.owner), self.context.show(payee));
+            format!("the owner of {payee} is no longer in the network, so nobody can spend from it: {cause}")
+        }));
+        if all.iter().any(|it| it.is_take_over()) {
             warnings.insert("programs of earlier releases still name the first issuer, and issue from it".to_owned());
             let ids = "each owner has its own ids, so repeating another owner's issue or forced transfer pays again";
             warnings.insert(ids.to_owned());
         }
         warnings
-    }
-
-    /// A warning for each payee whose owner has left the network. The ledger still credits its account.
-    fn departed_payees(&self) -> BTreeSet<String> {
-        let payments = instructions_of(&self.steps).into_iter().filter_map(Prepared::payment);
-        let departed = payments.filter(|payment| !payment.to.owner.is_listed_in(&self.context.membership));
-        let warning = |payee: &Account| {
-            let (cause, payee) = (self.context.departure(&payee.owner), self.context.show(payee));
-            format!("the owner of {payee} is no longer in the network, so nobody can spend from it: {cause}")
-        };
-        departed.map(|payment| warning(&payment.to)).collect()
     }
 }
 

@@ -237,29 +237,26 @@ impl Draft {
         earlier: &[&Prepared],
     ) -> Result<(Name, AssetAction), PlanError> {
         let namespace = &self.namespace;
-        Ok(match &self.action {
+        let (asset, action) = match &self.action {
             DraftAction::Define(asset, draft) => {
                 let definition = draft.resolve(context, asset)?;
                 if !context.is_offline() {
                     context.assets(namespace).await?;
                 }
                 context.assume(namespace, asset, definition.clone());
-                (asset.clone(), AssetAction::Define(definition))
+                (asset, AssetAction::Define(definition))
             }
-            DraftAction::Open(asset, account) => {
-                (asset.clone(), AssetAction::Open(context.account(account.as_deref())?))
+            DraftAction::Open(asset, account) => (asset, AssetAction::Open(context.account(account.as_deref())?)),
+            DraftAction::Issue(draft) | DraftAction::Transfer(draft) => {
+                (&draft.asset, AssetAction::Transfer(self.payment(context, draft).await?))
             }
-            DraftAction::Issue(draft) | DraftAction::Transfer(draft) => (
-                draft.asset.clone(),
-                AssetAction::Transfer(self.payment(context, draft).await?),
-            ),
             DraftAction::Hold(draft, deadline) => {
                 let payment = self.payment(context, draft).await?;
                 let deadline = match *deadline {
                     Deadline::After(duration) => context.time_after(duration).await,
                     Deadline::At(time) => time,
                 };
-                (draft.asset.clone(), AssetAction::Hold { payment, deadline })
+                (&draft.asset, AssetAction::Hold { payment, deadline })
             }
             DraftAction::Post(reference, amount) => {
                 let OpenHold { asset, mut payment, .. } = self.find_hold(context, reference, earlier).await?;
@@ -268,33 +265,26 @@ impl Draft {
                     payment.amount = read_amount(amount, &asset, decimals)?;
                 }
                 let hold = reference.hold.clone();
-                (asset, AssetAction::Post { hold, payment })
+                return Ok((asset, AssetAction::Post { hold, payment }));
             }
             DraftAction::Void(reference) => {
                 let OpenHold { asset, payment, .. } = self.find_hold(context, reference, earlier).await?;
                 let (hold, Payment { from, to, .. }) = (reference.hold.clone(), payment);
-                (asset, AssetAction::Void { hold, from, to })
+                return Ok((asset, AssetAction::Void { hold, from, to }));
             }
-            DraftAction::Freeze(asset, account, scope) => (
-                asset.clone(),
-                AssetAction::Freeze(context.account(Some(account))?, *scope),
-            ),
-            DraftAction::Order(draft) => (
-                draft.asset.clone(),
-                AssetAction::Order(self.payment(context, draft).await?),
-            ),
-            DraftAction::Close(asset, account) => {
-                (asset.clone(), AssetAction::Close(context.account(account.as_deref())?))
+            DraftAction::Freeze(asset, account, scope) => {
+                (asset, AssetAction::Freeze(context.account(Some(account))?, *scope))
             }
-            DraftAction::Refund(refund) => Box::pin(refund.resolve(self, context, earlier)).await?,
+            DraftAction::Order(draft) => (&draft.asset, AssetAction::Order(self.payment(context, draft).await?)),
+            DraftAction::Close(asset, account) => (asset, AssetAction::Close(context.account(account.as_deref())?)),
+            DraftAction::Refund(refund) => return Box::pin(refund.resolve(self, context, earlier)).await,
             DraftAction::Nominate(asset, account) => {
                 let account = account.as_deref().map(|text| context.account(Some(text)));
-                (asset.clone(), AssetAction::Nominate(account.transpose()?))
+                (asset, AssetAction::Nominate(account.transpose()?))
             }
-            DraftAction::TakeOver(asset, account) => {
-                (asset.clone(), self.take_over(context, asset, account.as_deref()).await?)
-            }
-        })
+            DraftAction::TakeOver(asset, account) => (asset, self.take_over(context, asset, account.as_deref()).await?),
+        };
+        Ok((asset.clone(), action))
     }
 
     async fn take_over(

@@ -233,37 +233,11 @@ struct Fields {
     withdraw: Option<bool>,
 }
 
-/// Why the fields of an object do not form an operation.
-#[derive(Debug, thiserror::Error)]
-enum InvalidOperation {
-    #[error("the key has {0} bytes; a key has 1 to {MAX_KEY_BYTES}")]
-    KeyLength(usize),
-    #[error("`absent` and `present` can only be true; use the other one, or omit the field")]
-    FalseCondition,
-    #[error("a require needs exactly one of `absent`, `present`, `value` and `version`")]
-    NotOneCondition,
-    #[error("a {op} has no condition; write the condition as a require before it")]
-    ConditionOnWrite { op: String },
-    #[error("a put needs a `value`")]
-    PutWithoutValue,
-    #[error("a delete has no `value`; to check the value, add a require before it")]
-    DeleteWithValue,
-    #[error("unknown op `{op}`, expected put, delete, require, hand-over, {}", INSTRUCTIONS.join(", "))]
-    UnknownOp { op: String },
-    #[error("missing field `key`")]
-    MissingKey,
-    #[error("`{op}` has no `value` and no condition, and only a hand-over has a `key`")]
-    ForeignField { op: String },
-    #[error("{0}")]
-    Field(String),
-}
-
 impl Fields {
-    fn into_step(mut self, default: &Namespace) -> Result<Step, InvalidOperation> {
-        let (op, namespace) = (
-            self.op.clone(),
-            self.namespace.take().unwrap_or_else(|| default.clone()),
-        );
+    /// An error says why the fields do not form an operation.
+    fn into_step(mut self, default: &Namespace) -> Result<Step, String> {
+        let op = self.op.clone();
+        let namespace = self.namespace.take().unwrap_or_else(|| default.clone());
         let fields = vec![
             ("asset", self.asset.take()),
             ("id", self.id.take()),
@@ -287,33 +261,44 @@ impl Fields {
         let step = match op.as_str() {
             "put" | "delete" | "require" => Step::Operation(self.into_operation(namespace)?),
             "hand-over" if is_bare => {
-                let (key, to) = (self.take_key()?, named.required("to").map_err(InvalidOperation::Field)?);
+                let (key, to) = (self.take_key()?, named.required("to")?);
                 Step::HandOver { namespace, key, to }
             }
             op if INSTRUCTIONS.contains(&op) && is_bare && self.key.is_none() => {
-                Step::Instruction(named.draft(namespace).map_err(InvalidOperation::Field)?)
+                Step::Instruction(named.draft(namespace)?)
             }
             op if INSTRUCTIONS.contains(&op) || op == "hand-over" => {
-                return Err(InvalidOperation::ForeignField { op: self.op });
+                return Err(format!(
+                    "`{op}` has no `value` and no condition, and only a hand-over has a `key`"
+                ));
             }
-            _ => return Err(InvalidOperation::UnknownOp { op: self.op }),
+            op => {
+                let known = INSTRUCTIONS.join(", ");
+                return Err(format!(
+                    "unknown op `{op}`, expected put, delete, require, hand-over, {known}"
+                ));
+            }
         };
-        named.finish().map_err(InvalidOperation::Field)?;
+        named.finish()?;
         Ok(step)
     }
 
-    fn take_key(&mut self) -> Result<Vec<u8>, InvalidOperation> {
-        let Bytes(key) = self.key.take().ok_or(InvalidOperation::MissingKey)?;
+    fn take_key(&mut self) -> Result<Vec<u8>, String> {
+        let Bytes(key) = self.key.take().ok_or("missing field `key`")?;
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
-            return Err(InvalidOperation::KeyLength(key.len()));
+            return Err(format!(
+                "the key has {} bytes; a key has 1 to {MAX_KEY_BYTES}",
+                key.len()
+            ));
         }
         Ok(key)
     }
 
-    fn into_operation(mut self, namespace: Namespace) -> Result<Operation, InvalidOperation> {
+    /// `op` must be a put, a delete or a require.
+    fn into_operation(mut self, namespace: Namespace) -> Result<Operation, String> {
         let (key, value) = (self.take_key()?, self.value.map(|value| value.0));
         if self.absent == Some(false) || self.present == Some(false) {
-            return Err(InvalidOperation::FalseCondition);
+            return Err("`absent` and `present` can only be true; use the other one, or omit the field".to_owned());
         }
         let conditions = [
             self.absent.map(|_| Condition::Absent),
@@ -330,17 +315,16 @@ impl Fields {
                         key,
                         condition,
                     }),
-                    _ => Err(InvalidOperation::NotOneCondition),
+                    _ => Err("a require needs exactly one of `absent`, `present`, `value` and `version`".to_owned()),
                 }
             }
-            (op @ ("put" | "delete"), _) if conditions.next().is_some() => {
-                Err(InvalidOperation::ConditionOnWrite { op: op.to_owned() })
-            }
+            (op, _) if conditions.next().is_some() => Err(format!(
+                "a {op} has no condition; write the condition as a require before it"
+            )),
             ("put", Some(value)) => Ok(Operation::Put { namespace, key, value }),
-            ("put", None) => Err(InvalidOperation::PutWithoutValue),
-            ("delete", None) => Ok(Operation::Delete { namespace, key }),
-            ("delete", Some(_)) => Err(InvalidOperation::DeleteWithValue),
-            (op, _) => Err(InvalidOperation::UnknownOp { op: op.to_owned() }),
+            ("put", None) => Err("a put needs a `value`".to_owned()),
+            (_, None) => Ok(Operation::Delete { namespace, key }),
+            (_, Some(_)) => Err("a delete has no `value`; to check the value, add a require before it".to_owned()),
         }
     }
 }

@@ -80,13 +80,15 @@ impl Prepared {
         self.later_issuer.as_ref().unwrap_or(&self.definition.issuer)
     }
 
-    /// The third guard, unless one of the instructions of its `transaction` changes the issuer.
+    pub(super) const fn is_take_over(&self) -> bool {
+        matches!(self.instruction.action, AssetAction::TakeOver { .. })
+    }
+
+    /// The guard on a later issuer, unless one of the instructions of its `transaction` changes the issuer.
     pub(super) fn issuer_guard(&self, transaction: &[&Self]) -> Option<Operation> {
         let (namespace, asset, issuer) = (&self.namespace, &self.instruction.asset, self.later_issuer.as_ref()?);
-        let mut same_asset = transaction
-            .iter()
-            .filter(|it| it.namespace == *namespace && it.instruction.asset == *asset);
-        let changes = same_asset.any(|it| matches!(it.instruction.action, AssetAction::TakeOver { .. }));
+        let mut take_overs = transaction.iter().filter(|it| it.is_take_over());
+        let changes = take_overs.any(|it| it.namespace == *namespace && it.instruction.asset == *asset);
         asset::issuer_guard(namespace, asset, issuer).filter(|_| !changes)
     }
 
@@ -96,12 +98,10 @@ impl Prepared {
     }
 
     pub(super) fn guards(&self) -> Result<[Operation; 2], PlanError> {
-        asset::guards(&self.namespace, &self.instruction.asset, &self.definition).ok_or_else(|| {
-            PlanError::invalid(
-                format!("the name '{}' is too long for an assets namespace", self.namespace),
-                "",
-            )
-        })
+        let namespace = &self.namespace;
+        let text = || format!("the name '{namespace}' is too long for an assets namespace");
+        let guards = asset::guards(namespace, &self.instruction.asset, &self.definition);
+        guards.ok_or_else(|| PlanError::invalid(text(), ""))
     }
 
     /// The operations of a transaction that has only this instruction.
