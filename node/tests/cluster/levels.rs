@@ -12,12 +12,11 @@ use quipu_client::{Client, ClientSettings, Endpoint, ReadOptions};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
-use quipu_crypto::key_file;
 use quipu_fixtures::generated::names::put_bytes;
 use quipu_ledger::asset::AssetAction;
 use quipu_ledger::governance::{Level, system_namespace};
 use quipu_ledger::policy::Detail;
-use quipu_node::config::{ConfigFile, KEY_FILE};
+use quipu_node::config::ConfigFile;
 use quipu_node::protocol::peer::PEER_ALPN;
 use quipu_testkit::wait_for_async;
 
@@ -161,9 +160,7 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     network.stop_all();
     std::fs::create_dir(network.dir(2).join("arrival")).unwrap();
     network.launch(2);
-    let joining = network
-        .status_of(client, 2, "joining", |status| status.role == "joining")
-        .await;
+    let joining = network.in_role(client, 2, "joining").await;
     assert!(joining.arriving.is_some() && joining.disk.free > 0, "{joining:?}");
     let levels = client.node_levels(slots[2], WAIT).await.unwrap().unwrap();
     assert_eq!((levels.chain, levels.highest), (Level::POLICIES, Level::HIGHEST));
@@ -190,9 +187,7 @@ async fn a_stopped_learner_blocks_an_upgrade_and_a_later_one_joins_by_snapshot()
     let slot = add(&network, &governor.client, &file).await;
     network.launch(2);
     let newcomer = client_of(&network, slot, &file);
-    network
-        .status_of(&newcomer, 2, "a learner", |status| status.role == "learner")
-        .await;
+    network.in_role(&newcomer, 2, "learner").await;
     assert!(network.logged(2).contains("state sync complete"));
     assert_eq!(
         newcomer.node_levels(slot, WAIT).await.unwrap().unwrap().chain,

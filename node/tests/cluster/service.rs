@@ -107,7 +107,7 @@ async fn every_rejection_has_its_type(network: &Processes, client: &Client) {
 }
 
 async fn a_replay_is_answered_with_the_first_result_and_changes_nothing(network: &Processes, client: &Client) {
-    let new = || put(&network.client_key, network.genesis.network_id(), "key", "value");
+    let new = || network.put("key", "value");
     let transaction = new();
     let first = client.submit(&transaction, DEADLINE).await.unwrap();
     assert!(matches!(first, ResponseBody::Executed(_)), "{first:?}");
@@ -201,7 +201,7 @@ fn a_second_start_on_a_directory_is_refused_and_a_stop_is_graceful() {
     let mut network = Processes::start(1);
     runtime.block_on(async {
         let client = network.client();
-        let transaction = put(&network.client_key, network.genesis.network_id(), "key", "value");
+        let transaction = network.put("key", "value");
         client.submit(&transaction, DEADLINE).await.unwrap();
         client.close().await;
     });

@@ -59,7 +59,7 @@ fn a_dead_resolver_is_named_and_the_last_good_address_is_used() {
     // Node a dials b, and the network needs both.
     site.kill("b");
     site.start("b");
-    let config = std::fs::read_to_string(site.path("a/node.toml")).unwrap();
+    let config = site.read_text("a/node.toml");
     let listen = config.split('"').nth(1).unwrap();
     let put = format!("tx put after value --timeout 60s --contact {}@{listen}", site.key("a"));
     site.quipu(&put).expect(0);

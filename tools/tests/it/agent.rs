@@ -51,7 +51,7 @@ fn a_listed_key_signs_while_another_connects(net: &AgentNetwork) {
 /// Imports the keys `row0` to `row19`.
 fn import_rows(net: &AgentNetwork) {
     let rows = Vec::from_iter((0..20).map(|row| format!("row{row},{row}\n")));
-    fs::write(net.network.path("rows.csv"), format!("id,n\n{}", rows.concat())).unwrap();
+    net.network.write("rows.csv", format!("id,n\n{}", rows.concat()));
     net.ok("tx import rows.csv --key id --value n");
     assert_eq!(net.ok("scan row")["entries"].as_array().unwrap().len(), 20);
     assert_eq!(writer(net, "row19"), "ann");
@@ -66,7 +66,7 @@ fn files_are_imported_and_assets_move(net: &AgentNetwork) {
     let asset = |line: &str| net.run(&format!("asset {line} --asset EUR --namespace cash"));
     asset("open bob --key agent:bob.pub").expect(0);
     asset("issue 100 --to bob").expect(0);
-    fs::write(net.network.path("pay.csv"), "id,from,to,amount\nP-1,bob,ann,20\n").unwrap();
+    net.network.write("pay.csv", "id,from,to,amount\nP-1,bob,ann,20\n");
     for _repeated in 0..2 {
         // The default payer is the member who signs, not the one who connects.
         asset("transfer 5 --to ann --id once --key agent:bob.pub --connect-key agent:ann.pub").expect(0);
@@ -126,14 +126,14 @@ fn agent_keys_write_across_shards_and_sign_intents() {
     import_rows(&net);
 
     let puts = Value::from_iter((0..30).map(|n| json!({"op": "put", "key": format!("all{n}"), "value": "v"})));
-    fs::write(net.network.path("all.json"), puts.to_string()).unwrap();
+    net.network.write("all.json", puts.to_string());
     faults::an_intent_is_in_doubt_only_after_a_step_was_sent(&net, "tx apply all.json");
     let applied = net.ok("tx apply all.json --key agent:bob.pub --connect-key agent:ann.pub");
     assert!(applied["intent"].is_string(), "{applied}");
     assert_eq!(net.ok("scan all")["entries"].as_array().unwrap().len(), 30);
 
     let leg = json!([{"op": "put", "namespace": "orders", "key": "order", "value": "agreed"}]);
-    fs::write(net.network.path("leg.json"), leg.to_string()).unwrap();
+    net.network.write("leg.json", leg.to_string());
     let first = |line: &str| net.run(&format!("--network shard1 {line}")).expect(0);
     first("intent new order.intent --leg shard1 ann leg.json --leg shard2 bob leg.json --deadline 10min");
     first("intent sign order.intent");

@@ -58,9 +58,9 @@ fn copy_archive(network: &Network, from: &str, to: &str) {
 }
 
 fn flip_byte(network: &Network, file: &str, position: usize) {
-    let mut bytes = fs::read(network.path(file)).unwrap();
+    let mut bytes = network.read(file);
     bytes[position] ^= 1;
-    fs::write(network.path(file), bytes).unwrap();
+    network.write(file, bytes);
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
     let before = [list(&network, "short"), list(&network, "long")];
     network.run("export node1 --out chain").expect(0);
     copy("chain", "changed");
-    flip_byte(&network, "changed", fs::read(network.path("chain")).unwrap().len() / 2);
+    flip_byte(&network, "changed", network.read("chain").len() / 2);
     fs::create_dir(network.path("empty")).unwrap();
     copy("long", "no-manifest");
     fs::remove_file(network.path("no-manifest").join(MANIFEST)).unwrap();

@@ -58,7 +58,7 @@ mod full_tier {
         site.put("before");
         wait_for_doctor(&site, "fine", "has blocks 0 to");
 
-        fs::write(site.path("hang"), "").unwrap();
+        site.write("hang", "");
         site.put("meanwhile");
         wait_for_doctor(&site, "wrong", "the node reports");
         assert!(site.log("a").contains("check for a hung mount"));
@@ -194,7 +194,7 @@ mod full_tier {
         site.put("key");
         site.quipu("archive create a --to share/a --segment-blocks 1").expect(0);
         site.kill("a");
-        fs::write(site.path("hang"), "").unwrap();
+        site.write("hang", "");
         wait_for_doctor(&site, "wrong", "check for a hung mount");
         fs::remove_file(site.path("hang")).unwrap();
         fs::remove_file(site.path("share/a/000000000001-000000000001.qseg")).unwrap();

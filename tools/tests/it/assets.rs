@@ -72,7 +72,7 @@ impl Bank {
     }
 
     fn write(&self, name: &str, content: &str) {
-        fs::write(self.0.path(name), content).unwrap();
+        self.0.write(name, content);
     }
 }
 

@@ -8,9 +8,8 @@ use quipu_testkit::{by_tier, wait_until};
 use serde_json::Value;
 
 use crate::load;
-use crate::run::daemon;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, number, text};
+use crate::run::{CommandOutput, daemon, number, text};
 
 impl Network {
     fn verify_backup(&self, backup: &str) -> CommandOutput {
@@ -133,7 +132,7 @@ fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away(n
         asking.wait().unwrap();
         network.quipu(&["network", "start", "node1"]).expect(0);
     }
-    let public = fs::read_to_string(network.path("node1/node.pub.toml")).unwrap();
+    let public = network.read_text("node1/node.pub.toml");
     let incarnation = public.lines().find(|line| line.starts_with("incarnation")).unwrap();
     let left = folder.join(format!(".unfinished-{}", incarnation.split('"').nth(1).unwrap()));
     // One of the kills may have left a backup that lacked nothing but its name.

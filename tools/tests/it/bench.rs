@@ -12,6 +12,7 @@ use quipu_testkit::by_tier;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::run::Rows as _;
 use crate::run::network::{Network, signal};
 use crate::run::{CommandOutput, text, words};
 
@@ -112,7 +113,7 @@ fn each_workload_counts_what_the_ledger_has() {
     );
     assert_eq!((count(&put, "committed"), count(&put, "failed")), (500, 0), "{put}");
     assert_eq!(put["reads"], Value::Null);
-    let [node, client] = put["processes"].as_array().unwrap().as_slice() else {
+    let [node, client] = put["processes"].rows().as_slice() else {
         panic!("one node and the client: {put}")
     };
     assert_eq!(
@@ -132,12 +133,7 @@ fn each_workload_counts_what_the_ledger_has() {
         ("answer", 500, 0),
         ("node", 0, 500),
     ] {
-        let stage = node["stages"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|found| found["name"] == stage)
-            .unwrap();
+        let stage = node["stages"].row("name", stage);
         for (what, expected) in [("queue_us", queue), ("service_us", service)] {
             let found = stage[what]["count"].as_str().map_or(0, |count| count.parse().unwrap());
             assert_eq!(found, expected, "{what} of {stage}");
@@ -224,7 +220,7 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
     for field in ["upgraded_chain", "added_namespace", "balances_match_payments"] {
         assert_eq!(first["payments"][field], true, "{field}: {first}");
     }
-    let page = std::fs::read_to_string(network.path("report.html")).unwrap();
+    let page = network.read_text("report.html");
     assert!(
         page.contains("150 zipf accounts, and one hot account in 50 %"),
         "{page}"
@@ -270,7 +266,7 @@ fn each_sender_pays_from_its_own_accounts_with_random_ids() {
     // The ledger applies an instruction only if the owner in its id has signed it and owns the paying account.
     let scan = network.ok("scan --namespace bench-payments --limit 100");
     let decode = |entry: &Value| quipu_ledger::asset::decode(text(&entry["key"]).as_bytes()).unwrap();
-    let mut ids: Vec<InstructionId> = scan["entries"].as_array().unwrap().iter().map(decode).collect();
+    let mut ids: Vec<InstructionId> = scan["entries"].rows().iter().map(decode).collect();
     ids.retain(|id| id.id.as_str().rsplit('/').next().unwrap().len() == 32);
     assert_eq!(ids.len(), 60, "{scan}");
     ids.dedup_by(|left, right| left.owner == right.owner);
@@ -283,7 +279,7 @@ fn timed_runs_report_their_figures_and_share_a_key_space() {
     a_closed_loop_reports_its_rate_and_latency(&network);
     an_open_loop_shows_that_the_node_stood_still(&network);
     let history = network.ok("history bench/shared/00000002");
-    assert_eq!(history["entries"].as_array().unwrap().len(), 2, "{history}");
+    assert_eq!(history["entries"].rows().len(), 2, "{history}");
     network.run("bench --workload transfer --key-space shared").expect(2);
 }
 
@@ -370,7 +366,7 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
     );
 
     let added = members();
-    assert_eq!(added["members"].as_array().unwrap().len(), 3, "{added}");
+    assert_eq!(added["members"].rows().len(), 3, "{added}");
     let runs = by_tier(1, 2);
     if runs == 2 {
         // The members are reused, which needs no administrator.
@@ -391,7 +387,7 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
 
     let scan = network.quipu(&["scan", "bench/shared/"]).expect(0).json();
     let mut writes = std::collections::BTreeMap::new();
-    for entry in scan["entries"].as_array().unwrap() {
+    for entry in scan["entries"].rows() {
         let key = text(&entry["key"]);
         let digits = key.strip_prefix("bench/shared/").unwrap();
         assert_eq!(hex::decode(digits).unwrap().len(), 16, "{key}");

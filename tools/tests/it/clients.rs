@@ -177,9 +177,7 @@ fn payments_output(asset: &str) -> String {
 /// writing until `CHANGE.LANGUAGE.done` exists.
 #[test]
 fn clients_route_keys_while_shards_are_added_and_removed() {
-    let network = run::network::Network::none();
-    let up = ["network", "up", "--shards", "2", "--nodes", "1", "--detach"];
-    network.quipu(&up).expect(0);
+    let network = run::network::Network::sharded(2);
     let project = Project::new(&network);
     project.run("quipu --network net/shard1 namespace add land --policy owned --writers everyone");
     fs::write(project.path("vectors.json"), shard_vectors().to_string()).unwrap();
@@ -248,9 +246,7 @@ END
 /// The languages share two shards, and each has its own keys.
 #[test]
 fn clients_declare_reads_and_name_the_rule_that_refuses() {
-    let network = run::network::Network::none();
-    let up = ["network", "up", "--shards", "2", "--nodes", "1", "--detach"];
-    network.quipu(&up).expect(0);
+    let network = run::network::Network::sharded(2);
     let project = Project::new(&network);
     project.run(SET_RULES);
     let test = |folder: &str, command: &str| {

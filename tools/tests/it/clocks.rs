@@ -1,7 +1,5 @@
 //! A real node with a wrong wall clock. The rules between several nodes are tested in `node/tests/it/clocks.rs`.
 
-use std::fs;
-
 use quipu_testkit::http;
 
 use crate::site::{Site, replace_file, surroundings};
@@ -45,7 +43,7 @@ fn a_chain_that_is_ahead_is_reported_and_takes_writes() {
     crate::load::write_while(site.dir(), "client.key", 1, |written| written < 2);
     site.quipu("tx put key value --save put.tx").expect(0);
     assert_eq!(site.quipu("tx show put.tx").expect(0).json()["status"], "applied");
-    fs::write(site.path("rows.csv"), "key,value\na,1\nb,2\n").unwrap();
+    site.write("rows.csv", "key,value\na,1\nb,2\n");
     site.quipu("tx import rows.csv --key key --value value").expect(0);
     site.quipu("key generate new.key").expect(0);
     site.quipu("member add new new.key").expect(0);

@@ -3,6 +3,7 @@
 use quipu_testkit::{http, wait_for};
 use serde_json::{Value, json};
 
+use crate::run::Rows as _;
 use crate::run::network::{Network, listed};
 use crate::run::{daemon, text};
 
@@ -85,11 +86,7 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
         scope.spawn(|| {
             let doctor = network.quipu(&["doctor", "node2"]).json();
             let check = |name: &str| {
-                let found = doctor["checks"]
-                    .as_array()
-                    .unwrap()
-                    .iter()
-                    .find(|check| check["check"] == name);
+                let found = doctor["checks"].rows().iter().find(|check| check["check"] == name);
                 found
                     .map(|check| (text(&check["verdict"]), text(&check["detail"])))
                     .unwrap()

@@ -39,10 +39,6 @@ fn assert_refused(said: CommandOutput, exit: i32, part: &str) {
 }
 
 impl Consortium {
-    fn run(&self, line: &str) -> CommandOutput {
-        self.quipu(&words(line))
-    }
-
     fn secret(&self, name: &str) -> SecretKey {
         key_file::read(&self.path(&format!("{name}.key")), None).unwrap()
     }
@@ -297,11 +293,11 @@ fn expect_mistakes_refused(network: &Network) {
 fn add_members_from_a_file(network: &Network) {
     let [ann, bob] = ["ann", "bob"].map(|name| network.generate_key(name));
     fs::create_dir(network.path("staff")).unwrap();
-    fs::write(network.path("staff/bob.pub"), bob).unwrap();
+    network.write("staff/bob.pub", bob);
     let rows = format!("\u{feff}Name;Key;Roles\r\nann;{ann};writer, buyer\r\nbob;bob.pub;\r\n;;\r\n");
-    fs::write(network.path("staff/all.csv"), format!("{rows}eve;{ann};\r\n")).unwrap();
+    network.write("staff/all.csv", format!("{rows}eve;{ann};\r\n"));
     assert_refused(network.run("member add --file staff/all.csv"), 2, "line 5");
-    fs::write(network.path("staff/all.csv"), rows).unwrap();
+    network.write("staff/all.csv", rows);
     let added = network.ok("member add --file staff/all.csv --role guest");
     assert_eq!(added["changes"].as_array().unwrap().len(), 2, "{added}");
     assert_warns(&added, "no namespace grants the role 'buyer' (given to ann)");

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use crate::run::Rows as _;
 use crate::run::daemon::{daemon, free_address};
 use crate::run::network::Network;
 use crate::run::{command, quipu, said, text, words};
@@ -74,11 +75,7 @@ fn a_network_works_with_public_key_files_and_group_readable_keys() {
     fs::write(dir.join("node1/node.toml"), format!("{config}\n{tls}")).unwrap();
     let verdict = |check: &str| {
         let report = network.quipu(&["doctor", "node1"]).json();
-        let found = report["checks"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|found| found["check"] == check);
+        let found = report["checks"].rows().iter().find(|found| found["check"] == check);
         found.map(|found| text(&found["verdict"]))
     };
     chmod(&dir.join("node1/node.key"), 0o660);
@@ -95,7 +92,7 @@ mod full_tier {
     #[ignore = "derives several keys with scrypt"]
     fn a_passphrase_comes_from_a_file_and_an_argument_draws_a_warning() {
         let mut site = Site::new();
-        fs::write(site.path("secret"), "hemp\n").unwrap();
+        site.write("secret", "hemp\n");
         site.init("a", &free_address(), &["--passphrase-file", "secret"]);
         site.found();
         fs::copy(site.path("genesis.toml"), site.path("a/genesis.toml")).unwrap();

@@ -50,7 +50,7 @@ impl Networks {
     }
 
     fn write(&self, name: &str, content: impl AsRef<[u8]>) {
-        fs::write(self.folder.path(name), content).unwrap();
+        self.folder.write(name, content);
     }
 
     /// Runs a script by its path from this crate. `-P` hides the slow BLAKE3 module of `tests/independent`.

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quipu_client::linked::Ledger;
 use quipu_client::{Client, ClientSettings, KnownNetwork, Writer};
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
@@ -18,6 +19,14 @@ pub(crate) fn connect(genesis: &Path, key: &Path) -> (Client, Writer) {
     let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
     let writer = client.writer(&key, genesis.network_id(), Duration::from_secs(60));
     (client, writer)
+}
+
+/// Connects to the ledger whose genesis is in `dir`.
+pub(crate) fn ledger(dir: &Path, key: &Path, timeout: Duration) -> Ledger {
+    let genesis = ceremony::read_complete(&dir.join("genesis.toml")).unwrap();
+    let key = key_file::read(key, None).unwrap();
+    let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
+    Ledger::new(genesis, client, key, timeout)
 }
 
 pub(crate) fn put(namespace: &str, key: &str) -> Operation {

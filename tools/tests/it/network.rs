@@ -7,6 +7,7 @@ use quipu_testkit::{by_tier, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::run::Rows as _;
 use crate::run::network::{Network, listed, signal, wait_for_leader};
 use crate::run::{daemon, number, said, text};
 
@@ -20,7 +21,7 @@ impl Network {
             report.expect(0).json()
         };
         let reports = ["node1", "node2", "node3"].map(verify);
-        let sound = |report: &Value| report["ok"] == true && report["findings"].as_array().unwrap().is_empty();
+        let sound = |report: &Value| report["ok"] == true && report["findings"].rows().is_empty();
         assert!(reports.iter().all(sound), "{reports:?}");
         reports.into_iter().next().unwrap()
     }
@@ -113,12 +114,7 @@ fn one_transaction_from_put_to_history() {
         "red"
     );
     let history = network.quipu(&["history", "colour"]).expect(0).json();
-    let values: Vec<String> = history["entries"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|entry| text(&entry["value"]))
-        .collect();
+    let values: Vec<String> = history["entries"].column("value");
     assert_eq!(values, ["red", "blue"]);
     assert_eq!(history["entries"][0]["deleted"], false);
     assert_eq!(history["entries"][0]["id"], put["id"]);
@@ -345,12 +341,7 @@ fn in_order(network: &Network, file: &str) {
     }
     for key in ["key-0000", "key-0007", &format!("key-{:04}", expected.len() - 1)] {
         let history = network.quipu(&["history", key]).expect(0).json();
-        let values: Vec<String> = history["entries"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|entry| text(&entry["value"]))
-            .collect();
+        let values: Vec<String> = history["entries"].column("value");
         assert_eq!(values, expected[key], "{key}");
     }
 }
@@ -373,7 +364,7 @@ fn an_import_that_broke_off_goes_on() {
     assert_eq!(std::fs::read_to_string(&saved).unwrap().lines().count(), 1001);
 
     let wrong = |text: &str| {
-        std::fs::write(network.path("wrong.ndjson"), text).unwrap();
+        network.write("wrong.ndjson", text);
         network
             .quipu(&["tx", "import", "wrong.ndjson", "--key", "id"])
             .expect(2)

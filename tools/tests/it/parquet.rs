@@ -27,7 +27,7 @@ fn entries(network: &Network, line: &str) -> Vec<Value> {
 
 #[track_caller]
 pub(crate) fn apply(network: &Network, code: i32, key: &str, operations: &Value) -> Value {
-    fs::write(network.path("operations.json"), operations.to_string()).unwrap();
+    network.write("operations.json", operations.to_string());
     run(network, code, &format!("tx apply operations.json --key {key}.key"))
 }
 

@@ -1,9 +1,8 @@
 //! End to end: namespaces with policies on a development network, their owners, and imports into them.
 
-use std::fs;
-
 use serde_json::{Value, json};
 
+use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, said, text};
 
@@ -119,7 +118,7 @@ fn add_namespaces(network: &Network) {
         "namespace add notary --policy write-once --writers everyone",
     )
     .json();
-    assert_eq!(notary["changes"].as_array().unwrap().len(), 2, "{notary}");
+    assert_eq!(notary["changes"].rows().len(), 2, "{notary}");
     run(network, 0, "namespace add cash --policy assets --writers everyone");
     assert_mentions(
         &refused(network, "malformed", "tx put k v --namespace cash")["hint"],
@@ -143,8 +142,7 @@ fn add_namespaces(network: &Network) {
     );
     let listed = run(network, 0, "namespace list").json();
     let policies = listed["namespaces"]
-        .as_array()
-        .unwrap()
+        .rows()
         .iter()
         .map(|listed| listed["policy"].clone());
     assert_eq!(
@@ -228,11 +226,7 @@ fn sign_offline(network: &Network) {
 fn import_into_owned(network: &Network) {
     // The repeated keys are in the same batch of reads as their first record, and in a later one.
     let rows = String::from_iter((0..200).map(|row| format!("lot{row},first\n")));
-    fs::write(
-        network.path("lots.csv"),
-        format!("id,value\nlot1,zeroth\n{rows}lot0,last\n"),
-    )
-    .unwrap();
+    network.write("lots.csv", format!("id,value\nlot1,zeroth\n{rows}lot0,last\n"));
     let import = "tx import lots.csv --key id --value value --namespace deeds --identity";
     for more in [" --save lots", ""] {
         assert_eq!(
@@ -250,11 +244,10 @@ fn import_into_owned(network: &Network) {
 
     // This record fits in a transaction only without its claim.
     let large = json!({"id": "k".repeat(1000), "value": "v".repeat(260_000)});
-    fs::write(
-        network.path("large.ndjson"),
+    network.write(
+        "large.ndjson",
         format!("{{\"id\":\"small\",\"value\":\"v\"}}\n{large}\n"),
-    )
-    .unwrap();
+    );
     let import = "tx import large.ndjson --key id --value value";
     run(network, 0, import);
     assert_mentions(
@@ -266,7 +259,7 @@ fn import_into_owned(network: &Network) {
 
 fn write_once(network: &Network) {
     let import = |code, rows: &str| {
-        fs::write(network.path("hashes.csv"), format!("id,value\n{rows}")).unwrap();
+        network.write("hashes.csv", format!("id,value\n{rows}"));
         run(
             network,
             code,
@@ -295,7 +288,7 @@ fn reuse_names(network: &Network) {
         false
     );
     let eve = text(&run(network, 0, "key generate mallory.key").json()["public"]);
-    fs::write(network.path("members.csv"), format!("name,key\nbob,{eve}\n")).unwrap();
+    network.write("members.csv", format!("name,key\nbob,{eve}\n"));
     for line in ["member add bob eve.key", "member add --file members.csv"] {
         assert_eq!(run(network, 1, line).error().0, "name_reused");
     }

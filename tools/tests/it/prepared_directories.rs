@@ -165,12 +165,9 @@ fn a_failed_or_killed_attempt_does_not_block_the_next(network: &Network) {
     assert!(!network.path("new/manifest").exists());
     network.quipu(&import).expect(0);
 
-    fs::write(network.path(".again.unfinished"), "half an export").unwrap();
+    network.write(".again.unfinished", "half an export");
     network.quipu(&["export", "new", "--out", "again"]).expect(0);
-    assert_eq!(
-        fs::read(network.path("again")).unwrap(),
-        fs::read(network.path("chain")).unwrap()
-    );
+    assert_eq!(network.read("again"), network.read("chain"));
     assert!(!network.path(".again.unfinished").exists());
 }
 
@@ -187,7 +184,7 @@ fn a_leftover_temporary_file_blocks_neither_a_signature_nor_a_start(network: &Ne
         "add",
     ];
     network.quipu(&add).expect(0);
-    fs::write(network.path("add.new"), "left over").unwrap();
+    network.write("add.new", "left over");
     network.quipu(&["request", "sign", "add"]).expect(0);
     network.quipu(&["request", "send", "add"]).expect(0);
 

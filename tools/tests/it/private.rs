@@ -94,7 +94,7 @@ fn a_disclosure_verifies_offline_and_age_opens_the_same_bytes() {
         ))
     };
     assert_eq!(verify("old/opening").expect(0).json()["matched"]["key"], "price");
-    let opening = fs::read_to_string(test.path("old/opening")).unwrap();
+    let opening = test.read_text("old/opening");
     assert!(opening.ends_with(&format!(" deals {}\n{MARKER}", hex::encode("price"))));
     test.write("changed", opening.replace("price-7", "price-8"));
     for file in ["changed", "new/opening", "value"] {
@@ -121,7 +121,7 @@ fn a_changed_swapped_or_truncated_file_gives_no_output_and_sync_repairs_it() {
     test.write("value", MARKER.repeat(5_000));
     let [old, current, other] = ["price", "price", "other"].map(|key| test.put(key));
     test.shell("cp -r shared backup");
-    let read = |put, reader| fs::read(test.path(&test.file_of(put, reader))).unwrap();
+    let read = |put, reader| test.read(&test.file_of(put, reader));
     let (path, intact) = (test.file_of(&current, "bank"), read(&current, "bank"));
     let mut damaged = vec![read(&old, "bank"), read(&other, "bank"), read(&current, "acme")];
     for offset in [0, 60, intact.len() - 1] {
@@ -226,7 +226,7 @@ fn no_secret_reaches_an_error_a_temporary_file_or_another_process() {
         strace.arg(command.get_program()).args(command.get_args()).env_clear();
         strace.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
         said(strace.current_dir(test.dir())).expect(0);
-        let trace = fs::read_to_string(test.path("trace")).unwrap();
+        let trace = test.read_text("trace");
         let revealing = Vec::from_iter(trace.lines().filter(|call| has_secret(call)));
         assert_eq!(revealing.len(), expected, "{line}: {revealing:?}");
     }

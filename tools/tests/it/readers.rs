@@ -107,7 +107,7 @@ mod full_tier {
         }
         let row = |number| format!("key{number},{}\n", "x".repeat(100_000));
         let rows = String::from_iter((0..100).map(row));
-        std::fs::write(network.path("large.csv"), format!("id,text\n{rows}")).unwrap();
+        network.write("large.csv", format!("id,text\n{rows}"));
         network.ok("tx import large.csv --key id");
         network
             .ok("shard remove shard2 --key reader.key --ledger-key shard1=reader.key --ledger-key shard2=reader.key");

@@ -62,7 +62,7 @@ fn a_long_scan_under_writes_is_of_one_height_without_state_proofs() {
     let network = organisations::Network::found_with(&["acme"], &["--without-state-proofs"]);
     network.ok(&["tx", "put", "a", "0"]);
     // A page ends at 2 MiB, so these values put `a` and `z` on different pages.
-    std::fs::write(network.path("filler"), "x".repeat(240_000)).unwrap();
+    network.write("filler", "x".repeat(240_000));
     for number in 0..10 {
         let key = format!("m{number}");
         network.quipu(&["tx", "put", &key, "--value-file", "filler"]).expect(0);
@@ -237,7 +237,7 @@ fn a_quiet_network_certifies_a_fresh_block_on_request_and_only_then() {
     for (kind, route) in routes {
         get_bytes(node, &format!("{route}?max_age=3600"), 200);
         let before = height(&latest());
-        std::fs::write(network.path(kind), get_bytes(node, &format!("{route}?max_age=0"), 200)).unwrap();
+        network.write(kind, get_bytes(node, &format!("{route}?max_age=0"), 200));
         let proven = network.quipu(&[kind, "verify", kind, "--genesis", "genesis.toml"]);
         assert!(height(&proven.expect(0).json()["certified"]) > before, "{kind}");
     }

@@ -8,6 +8,7 @@ use quipu_testkit::{by_tier, wait_until};
 use serde_json::{Value, json};
 
 use crate::organisations::Network;
+use crate::run::Rows as _;
 use crate::run::network::listed;
 use crate::run::{number, text};
 
@@ -126,13 +127,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     network.change(&["node", "promote", "acme2", "bank2"]);
     network.ok(&["tx", "put", "last", "value"]);
     let scan = network.ok(&["scan", "key", "--limit", &kept.to_string()]);
-    let values = Vec::from_iter(
-        scan["entries"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|entry| text(&entry["value"])),
-    );
+    let values = scan["entries"].column("value");
     assert_eq!(values, Vec::from_iter((0..kept).map(|count| format!("value{count}"))));
     for report in network.verify(&["city", "acme2", "bank2"]) {
         assert_eq!(
@@ -178,7 +173,7 @@ fn another_node_that_is_left_follows_the_survivor() {
     assert_eq!(network.ok(&["get", "first"])["value"], "value");
     let reports = network.verify(&["dune", "east"]);
     assert_eq!(reports[0]["recoveries"], reports[1]["recoveries"]);
-    assert_eq!(reports[0]["recoveries"].as_array().unwrap().len(), 1);
+    assert_eq!(reports[0]["recoveries"].rows().len(), 1);
 }
 
 fn term(block: &Value) -> u64 {
@@ -214,7 +209,7 @@ fn what_the_survivor_has_lost_itself_is_told_and_given_up() {
     assert_eq!(network.ok(&["get", "first"])["value"], "value");
     network.quipu(&["get", "later"]).expect(4);
     let last_term = term(&network.ok(&["block", "show"]));
-    assert_eq!(network.verify(&["acme"])[0]["recoveries"].as_array().unwrap().len(), 1);
+    assert_eq!(network.verify(&["acme"])[0]["recoveries"].rows().len(), 1);
 
     // What it wrote since is lost as well: the organisations have not decided to give that up.
     std::fs::remove_dir_all(network.path("acme/data")).unwrap();

@@ -4,12 +4,10 @@ mod offline;
 mod shards;
 mod trade;
 
-use std::fs;
-
 use serde_json::Value;
 
-use crate::run::CommandOutput;
 use crate::run::network::Network;
+use crate::run::{CommandOutput, assert_has};
 
 /// Each value may name a parent in its namespace, which must exist. An update must name one.
 const PARENT_RULE: &str = r#"[rule.parent]
@@ -18,17 +16,12 @@ message = "The parent must exist."
 "#;
 
 fn write(network: &Network, name: &str, content: impl std::fmt::Display) {
-    fs::write(network.path(name), content.to_string()).unwrap();
+    network.write(name, content.to_string());
 }
 
 fn write_records(network: &Network, records: impl IntoIterator<Item = Value>) {
     let lines = records.into_iter().map(|record| format!("{record}\n"));
     write(network, "records.ndjson", String::from_iter(lines));
-}
-
-#[track_caller]
-fn assert_has(text: &str, part: &str) {
-    assert!(text.contains(part), "no `{part}` in: {text}");
 }
 
 /// Asserts that a command with JSON output has exit code 6, and that its error names the rule `name` and its message.

@@ -2,14 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
+use std::ops::Deref;
 use std::process::Stdio;
 use std::time::Duration;
 
 use quipu_client::linked::{Ledger, Ledgers, Phase};
-use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::id::TimeMs;
-use quipu_crypto::key_file;
-use quipu_genesis::ceremony;
 use quipu_ledger::asset::{Account, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::intent::{Intent, Leg, SignedIntent};
@@ -19,43 +17,32 @@ use quipu_ledger::shard::stored_key;
 use serde_json::{Value, json};
 
 use crate::generated::names::put_bytes;
+use crate::load;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, text};
+use crate::run::{assert_has, text};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A development network of three shards with one node each.
 struct Sharded(Network);
 
+impl Deref for Sharded {
+    type Target = Network;
+
+    fn deref(&self) -> &Network {
+        &self.0
+    }
+}
+
 impl Sharded {
-    fn up() -> Self {
-        let sharded = Self(Network::none());
-        sharded.ok("network up --shards 3 --nodes 1 --detach");
-        sharded
-    }
-
-    /// Runs `quipu` with JSON output. The words of `line` are separated by single spaces.
-    fn run(&self, line: &str) -> CommandOutput {
-        self.0.run(line)
-    }
-
-    #[track_caller]
-    fn ok(&self, line: &str) -> Value {
-        self.run(line).expect(0).json()
-    }
-
     /// The code and the message of the error with which `line` exits.
     #[track_caller]
     fn fails(&self, exit: i32, line: &str) -> (String, String) {
         self.run(line).expect(exit).error()
     }
 
-    fn plain(&self, line: &str) -> CommandOutput {
-        self.0.run_text(line)
-    }
-
     fn write(&self, name: &str, content: impl std::fmt::Display) {
-        std::fs::write(self.0.path(name), content.to_string()).unwrap();
+        self.0.write(name, content.to_string());
     }
 
     fn write_records(&self, name: &str, records: impl IntoIterator<Item = (String, String)>) {
@@ -94,10 +81,7 @@ impl Sharded {
     }
 
     fn ledger(&self, name: &str) -> Ledger {
-        let genesis = ceremony::read_complete(&self.0.path(name).join("genesis.toml")).unwrap();
-        let key = key_file::read(&self.0.path("client.key"), None).unwrap();
-        let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default());
-        Ledger::new(genesis, client.unwrap(), key, TIMEOUT)
+        load::ledger(&self.path(name), &self.path("client.key"), TIMEOUT)
     }
 }
 
@@ -106,14 +90,9 @@ fn column(page: &Value, field: &str) -> Vec<String> {
     entries.iter().map(|entry| text(&entry[field])).collect()
 }
 
-#[track_caller]
-fn assert_has(text: &str, part: &str) {
-    assert!(text.contains(part), "no {part:?} in:\n{text}");
-}
-
 #[test]
 fn the_data_commands_work_with_plain_keys_on_any_shard() {
-    let net = Sharded::up();
+    let net = Sharded(Network::sharded(3));
     let keys = net.fill();
     let (near, far) = (&keys["shard1"][0], &keys["shard2"][0]);
     single_writes_and_their_receipts(&net, far);
@@ -151,11 +130,13 @@ fn single_writes_and_their_receipts(net: &Sharded, key: &str) {
         net.ok(&format!("receipt get {id} --out put.receipt"))["shard"],
         "shard2"
     );
-    let verified = net.plain("receipt verify put.receipt --applied --genesis shard2/genesis.toml");
+    let verified = net.run_text("receipt verify put.receipt --applied --genesis shard2/genesis.toml");
     assert_has(&verified.expect(0).out, &format!("set {key} to one"));
     let verified = net.ok("receipt verify put.receipt --genesis .");
     assert_eq!(verified["operations"][0]["plain_key"], key);
-    let wrong = net.plain("receipt verify put.receipt --genesis genesis.toml").expect(3);
+    let wrong = net
+        .run_text("receipt verify put.receipt --genesis genesis.toml")
+        .expect(3);
     assert_has(&wrong.err, "a directory of shards");
     net.fails(3, "receipt verify put.receipt --genesis shard3");
     let ordinary = net.fails(3, "receipt verify put.receipt --genesis . --committed");
@@ -176,7 +157,7 @@ fn scans(net: &Sharded) {
     assert_eq!(net.pages("scan k --limit 15", "key"), Vec::from_iter(keys(0..40)));
     let reversed = net.pages("scan k --reverse --end k30 --limit 20", "value");
     assert_eq!(reversed, Vec::from_iter(keys(0..30).rev()));
-    let page = net.plain("scan k --limit 2").expect(0);
+    let page = net.run_text("scan k --limit 2").expect(0);
     assert_eq!(page.out, "k00\tk00\nk01\tk01\n");
     assert_eq!(page.err, "there is more: --after 'k01'\n");
     assert_has(&net.fails(2, "scan k --at 1").1, "{tag}");
@@ -197,7 +178,7 @@ fn proofs(net: &Sharded, key: &str) {
     let verified = net.ok("proof verify key.proof --genesis shard2/genesis.toml");
     assert_eq!(column(&verified, "key"), [key]);
     assert_eq!(verified["network"], read["proof"]["network"]);
-    let wrong = net.plain("proof verify key.proof --genesis genesis.toml").expect(3);
+    let wrong = net.run_text("proof verify key.proof --genesis genesis.toml").expect(3);
     assert_has(&wrong.err, "a directory of shards");
 
     net.fails(4, "get never --proof --out absent.proof");
@@ -254,7 +235,7 @@ fn writes_that_span_shards(net: &Sharded, near: &str, far: &str) {
     let receipt = net.ok(&format!("receipt get {id} --out commit.receipt"));
     assert_eq!([&receipt["decision"], &receipt["intent"]["id"]], ["commit", &intent]);
     let verify = format!("receipt verify commit.receipt --genesis . --committed --intent {intent}");
-    for shown in [net.plain(&verify), net.plain(&format!("tx show {id}"))] {
+    for shown in [net.run_text(&verify), net.run_text(&format!("tx show {id}"))] {
         let shown = shown.expect(0).out;
         assert_has(&shown, "\ndecision      commit\n");
         assert_has(&shown, &format!("set {near} to first"));
@@ -274,7 +255,7 @@ fn writes_that_span_shards(net: &Sharded, near: &str, far: &str) {
         column(&decision, "id")[0]
     ));
     let shown = net
-        .plain("receipt verify abort.receipt --genesis . --applied")
+        .run_text("receipt verify abort.receipt --genesis . --applied")
         .expect(0);
     assert_has(&shown.out, "\ndecision      abort\n");
     assert_has(&shown.err, "does not commit the intent");
@@ -286,7 +267,7 @@ fn writes_that_span_shards(net: &Sharded, near: &str, far: &str) {
 
 fn writes_that_cannot_be_routed(net: &Sharded) {
     net.ok("tx put offline 1 --offline --save offline.tx");
-    assert_has(&net.plain("tx submit offline.tx").expect(6).err, "without --offline");
+    assert_has(&net.run_text("tx submit offline.tx").expect(6).err, "without --offline");
     let long = "k".repeat(1023);
     assert_has(&net.fails(2, &format!("tx put {long} 1")).1, "1022");
 
@@ -300,7 +281,7 @@ fn writes_that_cannot_be_routed(net: &Sharded) {
 
 #[test]
 fn an_import_loses_nothing_while_buckets_move_and_history_follows_the_keys() {
-    let net = Sharded::up();
+    let net = Sharded(Network::sharded(3));
     let key = |index: usize| format!("k{index:03}");
     let records = (0..3).flat_map(|round| (0..100).map(move |index| (key(index), round.to_string())));
     net.write_records("rounds.ndjson", records);
@@ -338,7 +319,7 @@ fn an_import_loses_nothing_while_buckets_move_and_history_follows_the_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
-    let net = Sharded::up();
+    let net = Sharded(Network::sharded(3));
     for line in [
         "namespace add notes --policy owned --writers everyone",
         "namespace add cash --policy assets --writers everyone",
@@ -387,7 +368,7 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
     assert_eq!([&read["value"], &read["in_doubt"]], [far, &id]);
     assert_eq!(net.run(&format!("get {absent}")).expect(4).json()["in_doubt"], id);
     assert_has(
-        &net.plain("get n --namespace notes").expect(0).err,
+        &net.run_text("get n --namespace notes").expect(0).err,
         &format!("in doubt: intent {id}"),
     );
 
@@ -412,14 +393,14 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
             let line = format!("{line} --timeout 4s");
             let (net, id) = (&net, &id);
             scope.spawn(move || {
-                let failed = net.plain(&line).expect(6);
+                let failed = net.run_text(&line).expect(6);
                 assert_has(&failed.err, &format!("it is intent {id}"));
                 assert_has(&failed.err, "quipu relay");
             });
         }
     });
 
-    let mut waiting = net.0.plain(&["tx", "put", far, "after", "--save", "after.tx"]);
+    let mut waiting = net.0.run_text(&["tx", "put", far, "after", "--save", "after.tx"]);
     let mut waiting = waiting.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut notes = BufReader::new(waiting.stderr.take().unwrap()).lines();
     assert_has(&notes.next().unwrap().unwrap(), "waiting for an intent");

@@ -24,7 +24,7 @@ fn fill(site: &Site, contact: &str, count: usize) {
         let value: Vec<u8> = rand::random_iter().take(1_000).collect();
         writeln!(rows, "k{index:06},{}", hex::encode(value)).unwrap();
     }
-    std::fs::write(site.path("rows.csv"), rows).unwrap();
+    site.write("rows.csv", rows);
     let import = format!("tx import rows.csv --key key --value value --timeout 300s --contact {contact}");
     site.quipu(&import).expect(0);
 }

@@ -9,7 +9,7 @@ use crate::run::{CommandOutput, quipu_json, said, text};
 
 /// Runs `tx apply -` with these operations on standard input.
 fn apply(network: &Network, operations: &Value) -> CommandOutput {
-    fs::write(network.path("operations.json"), operations.to_string()).unwrap();
+    network.write("operations.json", operations.to_string());
     let input = File::open(network.path("operations.json")).unwrap();
     said(network.command(&["tx", "apply", "-"]).stdin(input))
 }
@@ -82,7 +82,7 @@ fn deletes_and_lists_of_operations_are_atomic_and_name_what_failed(network: &Net
 fn errors_escape_keys_values_and_file_names(network: &Network) {
     let id = text(&network.run("tx put a 1").expect(0).json()["id"]);
     network.run(&format!("receipt get {id} --out receipt")).expect(0);
-    fs::write(network.path("\x1b[2J"), "\x1b[2J".repeat(1000)).unwrap();
+    network.write("\x1b[2J", "\x1b[2J".repeat(1000));
     let lines = [
         "get \x1b[2J",
         "history \x1b[2J",
@@ -134,15 +134,15 @@ fn transactions_signed_offline_take_effect_only_when_they_are_submitted(network:
     network.run("parameter set max_lifetime 1min").expect(0);
     network.run("tx put c 3").expect(0);
     network.run("tx put c 3 --expires-in 5min").expect(6);
-    fs::write(network.path("records.ndjson"), "{\"id\": \"d\"}\n").unwrap();
+    network.write("records.ndjson", "{\"id\": \"d\"}\n");
     network.run("tx import records.ndjson --key id").expect(0);
 }
 
 fn a_receipt_verifies_only_the_file_whose_hash_took_effect(network: &Network) {
     // The million-letter test vector of SHA-256, which is larger than a transaction.
     let hash = "sha256:cdc76e5c9914fb9281a1c7e284d73e67f1809a48a497200e046d39ccc7112cd0";
-    fs::write(network.path("original"), "a".repeat(1_000_000)).unwrap();
-    fs::write(network.path("changed"), "a".repeat(999_999) + "b").unwrap();
+    network.write("original", "a".repeat(1_000_000));
+    network.write("changed", "a".repeat(999_999) + "b");
     let verify = |executed: CommandOutput, file: &str| {
         let id = text(&executed.json()["id"]);
         network.run(&format!("receipt get {id} --out receipt")).expect(0);

@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use crate::fixture::{signed_by, transactions_of};
 use crate::organisations::Network;
 use crate::policies::{assert_mentions, error_of};
+use crate::run::Rows as _;
 use crate::run::{self, CommandOutput, text};
 
 const BOTH: &str = "--administrator acme.key --administrator bank.key";
@@ -50,11 +51,7 @@ fn edit(network: &Network, from: &str, to: &str, edit: impl FnOnce(&mut RequestB
 /// The chain's level and each node's.
 fn levels(network: &Network) -> Value {
     let status = run(network, 0, "network status").json();
-    let nodes = status["nodes"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|node| node["level"].clone());
+    let nodes = status["nodes"].rows().iter().map(|node| node["level"].clone());
     json!([status["level"], Value::from_iter(nodes)])
 }
 
@@ -174,12 +171,8 @@ fn reuse_the_names_of_an_organisation(network: &Network) {
         "genesis new --name x --namespace quipu.system=everyone --out x.toml acme.toml",
     );
     assert_mentions(&error_of(&system), "never be upgraded");
-    let genesis = fs::read_to_string(network.path("genesis.toml")).unwrap();
-    fs::write(
-        network.path("x.toml"),
-        genesis.replace("\"default\"", "\"quipu.system\""),
-    )
-    .unwrap();
+    let genesis = network.read_text("genesis.toml");
+    network.write("x.toml", genesis.replace("\"default\"", "\"quipu.system\""));
     assert_mentions(
         &error_of(&run(network, 1, "genesis sign x.toml --key acme.key")),
         "never be upgraded",

@@ -77,7 +77,7 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
     let many: String = (0..300)
         .map(|number| format!("{{\"id\": \"key{number}\"}}\n"))
         .collect();
-    std::fs::write(network.path("many.ndjson"), many).unwrap();
+    network.write("many.ndjson", many);
     network.quipu(&["tx", "import", "many.ndjson", "--key", "id"]).expect(0);
     network.quipu(&["node", "remove", "node3"]).expect(0);
     network
@@ -140,12 +140,12 @@ fn another_program_names_a_liar_by_evidence() {
     let network = Network::created(3);
     for (by, file) in [(2, "lied"), (3, "slander")] {
         let evidence = lie::evidence(network.dir(), by);
-        std::fs::write(network.path(file), evidence).unwrap();
+        network.write(file, evidence);
     }
     let proven = network.verify_py(&["evidence", "lied"]).expect(0).out;
     assert!(proven.contains("node2 of development has signed"), "{proven}");
     network.verify_py(&["evidence", "slander"]).expect(3);
-    std::fs::write(network.path("left"), lie::overruled(network.dir())).unwrap();
+    network.write("left", lie::overruled(network.dir()));
     let proven = network.verify_py(&["evidence", "left"]).expect(0).out;
     assert!(
         proven.contains("node2 of development, node3 of development"),

@@ -8,6 +8,7 @@ use std::fs;
 use quipu_testkit::{http, wait_for};
 use serde_json::Value;
 
+use crate::run::Rows as _;
 use crate::run::daemon::free_address;
 use crate::run::network::Network;
 use crate::run::{number, quipu, said, text, words};
@@ -43,13 +44,7 @@ fn receipt(net: &Network, id: &str, file: &str) -> Value {
 }
 
 fn signers(witnessed: &Value) -> Vec<String> {
-    Vec::from_iter(
-        witnessed["witnesses"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|it| text(&it["name"])),
-    )
+    witnessed["witnesses"].column("name")
 }
 
 /// Checks the exit code and the error code of a command, and returns its message.
@@ -62,7 +57,7 @@ fn fails(net: &Network, line: &str, exit: i32, code: &str) -> String {
 
 #[track_caller]
 fn wait_for_gauge(net: &Network, name: &str, witness: &str, is_wanted: impl Fn(u64) -> bool) {
-    let address = fs::read_to_string(net.path("feeder/address")).unwrap();
+    let address = net.read_text("feeder/address");
     let prefix = format!("quipu_feeder_{name}{{witness=\"{witness}\"}} ");
     wait_for(&prefix, || {
         let page = http::get(&address, "/metrics").text();
@@ -95,21 +90,21 @@ fn a_receipt_needs_the_cosignatures_of_its_own_block(net: &Network) {
     assert_eq!(signers(&receipt(net, &put(net), "first")).len(), 3);
     receipt(net, &put(net), "second");
     let verify = |file: &str| format!("receipt verify first {TRUST} --cosignatures {file}");
-    let mut bytes = fs::read(net.path("first.cosignatures")).unwrap();
+    let mut bytes = net.read("first.cosignatures");
     *bytes.last_mut().unwrap() ^= 1;
-    fs::write(net.path("flipped"), bytes).unwrap();
-    fs::write(net.path("large"), [0; 5000]).unwrap();
+    net.write("flipped", bytes);
+    net.write("large", [0; 5000]);
     for file in ["second.cosignatures", "flipped", "large", "first", "missing"] {
         assert!(fails(net, &verify(file), 3, "not_witnessed").starts_with(file));
     }
-    let policy = fs::read_to_string(net.path("witnesses.toml")).unwrap();
+    let policy = net.read_text("witnesses.toml");
     let network = text(&net.ok("network status")["network"]);
     for (old, new, code) in [
         ("threshold = 3", "threshold = 4", "not_witnessed"),
         ("threshold = 3", "threshold = 2", "witness_policy"),
         (&network, &"7".repeat(64), "witness_policy"),
     ] {
-        fs::write(net.path("other.toml"), policy.replace(old, new)).unwrap();
+        net.write("other.toml", policy.replace(old, new));
         fails(
             net,
             "receipt verify first --genesis genesis.toml --witnesses other.toml",
@@ -181,13 +176,7 @@ fn every_kind_of_source_must_contain_the_cosigned_block(net: &Network) {
     let node = quipu_genesis::NodeFile::read(&net.path("node1/node.pub.toml")).unwrap();
     check(&format!("{}@{}", node.key, node.address));
     let down = net.ok("network down");
-    assert!(
-        down["witnesses"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .all(|it| it["pid"].is_null())
-    );
+    assert!(down["witnesses"].rows().iter().all(|it| it["pid"].is_null()));
     net.ok("export node1 --out export");
     net.ok("archive create node1 --to archive");
     let [report, ..] = ["node1", "export", "archive", "node1 --level headers"].map(check);
@@ -210,8 +199,8 @@ fn a_rewritten_history_is_not_cosigned(net: &Network) {
     fs::remove_file(net.path("witness1/data/head")).unwrap();
     let status = net.ok("network up --detach");
     assert!(status["witnesses"][0]["pid"].is_null() && status["feeder"]["pid"].is_u64());
-    let policy = fs::read_to_string(net.path("witnesses.toml")).unwrap();
-    fs::write(net.path("witnesses.toml"), policy.replacen("address", "# address", 1)).unwrap();
+    let policy = net.read_text("witnesses.toml");
+    net.write("witnesses.toml", policy.replacen("address", "# address", 1));
     let get = format!("receipt get {} {POLICY} --out forged --timeout 60s", put(net));
     fails(net, &get, 3, "witness_conflict");
     net.ok("receipt verify forged --genesis genesis.toml");

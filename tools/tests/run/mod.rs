@@ -72,6 +72,36 @@ pub(crate) fn number(value: &Value) -> u64 {
     text(value).parse().unwrap()
 }
 
+/// Access to a JSON array of objects.
+pub(crate) trait Rows {
+    fn rows(&self) -> &Vec<Value>;
+
+    /// The text of one field in each object.
+    #[track_caller]
+    fn column(&self, field: &str) -> Vec<String> {
+        self.rows().iter().map(|row| text(&row[field])).collect()
+    }
+
+    /// The first object whose `field` has this text.
+    #[track_caller]
+    fn row(&self, field: &str, value: &str) -> &Value {
+        let found = self.rows().iter().find(|row| row[field] == value);
+        found.unwrap_or_else(|| panic!("no {field} is {value}: {:?}", self.rows()))
+    }
+}
+
+impl Rows for Value {
+    #[track_caller]
+    fn rows(&self) -> &Vec<Value> {
+        self.as_array().unwrap_or_else(|| panic!("not an array: {self}"))
+    }
+}
+
+#[track_caller]
+pub(crate) fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "no {part:?} in:\n{text}");
+}
+
 /// Splits a command line at spaces.
 pub(crate) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()

@@ -14,7 +14,7 @@ use quipu_ledger::store::schema::{Family, decode_height_key, height_key};
 use quipu_testkit::wait_for_async;
 use rocksdb::{DB, IteratorMode};
 
-use super::{runtime, write};
+use super::write;
 use crate::processes::Processes;
 
 fn raw(dir: &Path) -> DB {
@@ -87,68 +87,56 @@ async fn compare(network: &Processes, client: &Client, last: Height) -> u64 {
 }
 
 /// A network whose third node was stopped in good order.
-fn with_third_stopped(scrub: u64) -> (tokio::runtime::Runtime, Processes, Client, Height) {
-    let runtime = runtime();
-    let mut network = Processes::make(3, |_| {}, |config| config.disk.scrub_mib_per_second = scrub);
-    (0..3).for_each(|node| network.launch(node));
-    let client = runtime.block_on(async { network.client() });
-    let tip = runtime.block_on(async {
-        write(&network, &client, "key", 80).await;
-        network.converged(&client).await[0].executed.height
-    });
+async fn with_third_stopped(scrub: u64) -> (Processes, Client, Height) {
+    let mut network = Processes::start_with(3, |config| config.disk.scrub_mib_per_second = scrub);
+    let client = network.client();
+    write(&network, &client, "key", 80).await;
+    let tip = network.converged(&client).await[0].executed.height;
     network.stop(2);
-    (runtime, network, client, tip)
+    (network, client, tip)
 }
 
-#[test]
-fn a_rotten_table_is_found_by_the_scrubber_and_repaired_from_a_peer() {
-    let (runtime, mut network, client, tip) = with_third_stopped(4);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rotten_table_is_found_by_the_scrubber_and_repaired_from_a_peer() {
+    let (mut network, client, tip) = with_third_stopped(4).await;
     rot_a_table(&network.dir(2), Family::Bodies);
     network.launch(2);
-    runtime.block_on(async {
-        let status = network
-            .status_of(&client, 2, "scrubbed", |status| status.disk.passed.is_some())
-            .await;
-        assert!(status.disk.damaged > 0, "{status:?}");
-        // The pass may be over before the peers have answered.
-        let all = |status: &quipu_client::protocol::NodeStatus| status.disk.repaired >= status.disk.damaged;
-        network.status_of(&client, 2, "repaired", all).await;
-        assert_eq!(compare(&network, &client, tip).await, 0, "no reader has met the damage");
-        client.close().await;
-    });
+    let status = network
+        .status_of(&client, 2, "scrubbed", |status| status.disk.passed.is_some())
+        .await;
+    assert!(status.disk.damaged > 0, "{status:?}");
+    // The pass may be over before the peers have answered.
+    let all = |status: &quipu_client::protocol::NodeStatus| status.disk.repaired >= status.disk.damaged;
+    network.status_of(&client, 2, "repaired", all).await;
+    assert_eq!(compare(&network, &client, tip).await, 0, "no reader has met the damage");
+    client.close().await;
 }
 
 /// One block of a table holds many headers: that of block 0 and the one that names it rot together.
-#[test]
-fn rotten_headers_of_the_first_blocks_are_repaired_while_the_node_takes_part() {
-    let (runtime, mut network, client, tip) = with_third_stopped(4);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rotten_headers_of_the_first_blocks_are_repaired_while_the_node_takes_part() {
+    let (mut network, client, tip) = with_third_stopped(4).await;
     rot_a_table(&network.dir(2), Family::Headers);
     network.launch(2);
-    runtime.block_on(async {
-        compare(&network, &client, tip).await;
-        client.close().await;
-    });
+    compare(&network, &client, tip).await;
+    client.close().await;
 }
 
-#[test]
-fn without_a_scrubber_a_reader_is_told_and_the_block_is_repaired() {
-    let (runtime, mut network, client, tip) = with_third_stopped(0);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_scrubber_a_reader_is_told_and_the_block_is_repaired() {
+    let (mut network, client, tip) = with_third_stopped(0).await;
     change(&network.dir(2), Family::Bodies, Height(5));
     change(&network.dir(2), Family::Headers, Height(8));
     change(&network.dir(2), Family::Bodies, Height(0));
     network.launch(2);
-    runtime.block_on(async {
-        network
-            .status_of(&client, 2, "following", |status| status.role == "follower")
-            .await;
-        assert!(
-            compare(&network, &client, tip).await >= 2,
-            "each damage was met once at least"
-        );
-        let status = network.status_of(&client, 2, "there", |_| true).await;
-        assert_eq!(status.disk.scrubbed, 0);
-        client.close().await;
-    });
+    network.in_role(&client, 2, "follower").await;
+    assert!(
+        compare(&network, &client, tip).await >= 2,
+        "each damage was met once at least"
+    );
+    let status = network.status_of(&client, 2, "there", |_| true).await;
+    assert_eq!(status.disk.scrubbed, 0);
+    client.close().await;
     network.stop(2);
     let scratch = tempfile::tempdir().unwrap();
     let store = Store::open_read_only(&network.dir(2).join("data"), scratch.path()).unwrap();
@@ -156,79 +144,60 @@ fn without_a_scrubber_a_reader_is_told_and_the_block_is_repaired() {
     assert_eq!(blocks.len() as u64, tip.get() + 1, "all are sound on the disk");
 }
 
-#[test]
-fn a_damaged_old_membership_block_is_reported_at_the_start_and_repaired() {
-    let runtime = runtime();
-    let mut network = Processes::make(3, |_| {}, |config| config.disk.scrub_mib_per_second = 0);
-    (0..3).for_each(|node| network.launch(node));
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_old_membership_block_is_reported_at_the_start_and_repaired() {
+    let mut network = Processes::start_with(3, |config| config.disk.scrub_mib_per_second = 0);
     let learners = [network.join(|_| {}), network.join(|_| {})];
-    let client = runtime.block_on(async { network.client() });
-    let old = runtime.block_on(async {
-        crate::snapshot::add(&network, &client, &learners[0]).await;
-        let response = client.call(RequestBody::Membership, Duration::from_secs(60)).await;
-        let Ok(ResponseBody::Block { block: Some(bytes), .. }) = response else {
-            panic!("{response:?}")
-        };
-        crate::snapshot::add(&network, &client, &learners[1]).await;
-        write(&network, &client, "key", 80).await;
-        network.converged(&client).await;
-        quipu_ledger::block::Block::decode(&bytes).unwrap().header().height
-    });
+    let client = network.client();
+    crate::snapshot::add(&network, &client, &learners[0]).await;
+    let response = client.call(RequestBody::Membership, Duration::from_secs(60)).await;
+    let Ok(ResponseBody::Block { block: Some(bytes), .. }) = response else {
+        panic!("{response:?}")
+    };
+    crate::snapshot::add(&network, &client, &learners[1]).await;
+    write(&network, &client, "key", 80).await;
+    network.converged(&client).await;
+    let old = quipu_ledger::block::Block::decode(&bytes).unwrap().header().height;
     network.stop(2);
     change(&network.dir(2), Family::Bodies, old);
     network.launch(2);
-    runtime.block_on(async {
-        network
-            .status_of(&client, 2, "repaired", |status| status.disk.repaired >= 1)
-            .await;
-        client.close().await;
-    });
+    network
+        .status_of(&client, 2, "repaired", |status| status.disk.repaired >= 1)
+        .await;
+    client.close().await;
 }
 
-#[test]
-fn the_executor_waits_for_a_damaged_block_until_it_is_repaired() {
-    let runtime = runtime();
-    let mut network = Processes::make(3, |_| {}, |config| config.disk.scrub_mib_per_second = 0);
-    (0..3).for_each(|node| network.launch(node));
-    let client = runtime.block_on(async { network.client() });
-    runtime.block_on(async {
-        write(&network, &client, "key", 20).await;
-        network.converged(&client).await;
-    });
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_executor_waits_for_a_damaged_block_until_it_is_repaired() {
+    let mut network = Processes::start_with(3, |config| config.disk.scrub_mib_per_second = 0);
+    let client = network.client();
+    write(&network, &client, "key", 20).await;
+    network.converged(&client).await;
     // What is derived was not flushed: the next start executes the chain again, from the store.
     network.kill(2);
     change(&network.dir(2), Family::Bodies, Height(5));
     network.launch(2);
-    runtime.block_on(async {
-        write(&network, &client, "more", 2).await;
-        network.converged(&client).await;
-        let status = network.status_of(&client, 2, "there", |_| true).await;
-        assert!(status.disk.repaired >= 1, "{status:?}");
-        client.close().await;
-    });
+    write(&network, &client, "more", 2).await;
+    network.converged(&client).await;
+    let status = network.status_of(&client, 2, "there", |_| true).await;
+    assert!(status.disk.repaired >= 1, "{status:?}");
+    client.close().await;
 }
 
-#[test]
-fn a_damaged_end_of_the_chain_is_cut_and_fetched_again() {
-    let runtime = runtime();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_end_of_the_chain_is_cut_and_fetched_again() {
     let mut network = Processes::start(3);
-    let client = runtime.block_on(async { network.client() });
+    let client = network.client();
     for family in [Family::Headers, Family::Bodies] {
-        let tip = runtime.block_on(async {
-            write(&network, &client, "key", 5).await;
-            network.converged(&client).await[0].tip.height
-        });
+        write(&network, &client, "key", 5).await;
+        let tip = network.converged(&client).await[0].tip.height;
         network.kill(2);
         change_last(&network.dir(2), family);
         network.launch(2);
-        runtime.block_on(async {
-            network
-                .status_of(&client, 2, "following", |status| status.role == "follower")
-                .await;
-            write(&network, &client, "more", 2).await;
-            network.converged(&client).await;
-            compare(&network, &client, tip).await;
-        });
+        network.in_role(&client, 2, "follower").await;
+        write(&network, &client, "more", 2).await;
+        network.converged(&client).await;
+        compare(&network, &client, tip).await;
     }
-    runtime.block_on(client.close());
+    client.close().await;
 }

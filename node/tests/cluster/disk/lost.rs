@@ -11,82 +11,65 @@ use quipu_crypto::id::{BlockId, Incarnation, Term};
 use quipu_ledger::rules::{ChainTip, NoAncestors};
 use quipu_ledger::store::schema::Family;
 use quipu_node::config;
-use quipu_node::config::node_dir;
-use quipu_node::config::node_dir::InitOptions;
 use quipu_node::storage::watermark;
 use quipu_node::validation::{MessageValidator, ValidationError};
 use quipu_testkit::by_tier;
 
 use super::damage::{change, change_last};
-use super::{copy_directory, runtime, write};
-use crate::processes::{Processes, put};
+use super::{copy_directory, write};
+use crate::processes::Processes;
 
 /// Runs three nodes, puts the third back to what it was at some time, and sees that the others cannot decide anything
 /// with it before it has caught up; `old` keeps a copy of it and says when.
-fn takes_no_part_until_it_has_caught_up(at_first: bool, put_back: impl Fn(&Path, &Path)) {
-    let runtime = runtime();
+async fn takes_no_part_until_it_has_caught_up(at_first: bool, put_back: impl Fn(&Path, &Path)) {
     let kept = tempfile::tempdir().unwrap();
     let mut network = Processes::make(3, |_| {}, |_| {});
     if at_first {
         copy_directory(&network.dir(2), kept.path());
     }
     (0..3).for_each(|node| network.launch(node));
-    let client = runtime.block_on(async { network.client() });
-    runtime.block_on(async {
-        write(&network, &client, "before", 5).await;
-        network.converged(&client).await;
-    });
+    let client = network.client();
+    write(&network, &client, "before", 5).await;
+    network.converged(&client).await;
     network.kill(2);
     if !at_first {
         copy_directory(&network.dir(2), kept.path());
     }
     network.launch(2);
-    runtime.block_on(async {
-        write(&network, &client, "after", 5).await;
-        network.converged(&client).await;
-    });
+    write(&network, &client, "after", 5).await;
+    network.converged(&client).await;
     network.kill(2);
     network.kill(1);
     put_back(kept.path(), &network.dir(2));
     network.launch(2);
-    let committed = runtime.block_on(async {
-        network
-            .status_of(&client, 2, "recovering", |status| status.role == "recovering")
-            .await;
-        // Two of three are a majority, but one of them does not know what it has promised.
-        let alone = network
-            .status_of(&client, 0, "without followers", |status| status.role != "leader")
-            .await;
-        let late = put(&network.client_key, network.genesis.network_id(), "late", "value");
-        let answer = client.submit(&late, Duration::from_secs(by_tier(2, 4))).await;
-        assert!(!matches!(answer, Ok(ResponseBody::Executed(_))), "{answer:?}");
-        let first = network.status_of(&client, 0, "there", |_| true).await;
-        let third = network.status_of(&client, 2, "there", |_| true).await;
-        assert_eq!((first.commit, third.role.as_str()), (alone.commit, "recovering"));
-        assert_ne!(first.role, "leader", "elected by one that must not vote");
-        assert!(third.tip.height < first.tip.height, "it is behind: {third:?}");
-        first.commit
-    });
+    network.in_role(&client, 2, "recovering").await;
+    // Two of three are a majority, but one of them does not know what it has promised.
+    let alone = network
+        .status_of(&client, 0, "without followers", |status| status.role != "leader")
+        .await;
+    let late = network.put("late", "value");
+    let answer = client.submit(&late, Duration::from_secs(by_tier(2, 4))).await;
+    assert!(!matches!(answer, Ok(ResponseBody::Executed(_))), "{answer:?}");
+    let first = network.status_of(&client, 0, "there", |_| true).await;
+    let third = network.status_of(&client, 2, "there", |_| true).await;
+    assert_eq!((first.commit, third.role.as_str()), (alone.commit, "recovering"));
+    assert_ne!(first.role, "leader", "elected by one that must not vote");
+    assert!(third.tip.height < first.tip.height, "it is behind: {third:?}");
+    let committed = first.commit;
     network.launch(1);
-    runtime.block_on(async {
-        write(&network, &client, "together", 3).await;
-        network
-            .status_of(&client, 2, "following", |status| status.role == "follower")
-            .await;
-        network.converged(&client).await;
-    });
+    write(&network, &client, "together", 3).await;
+    network.in_role(&client, 2, "follower").await;
+    network.converged(&client).await;
     // Now it counts again: without it, nothing could be committed.
-    let leader = runtime.block_on(async { network.converged(&client).await });
+    let leader = network.converged(&client).await;
     let other = (0..2)
         .find(|node| leader[*node].leader != Some(leader[*node].slot))
         .unwrap();
     network.kill(other);
-    runtime.block_on(async {
-        write(&network, &client, "with it", 2).await;
-        let third = network.status_of(&client, 2, "there", |_| true).await;
-        assert!(third.commit > committed);
-        client.close().await;
-    });
+    write(&network, &client, "with it", 2).await;
+    let third = network.status_of(&client, 2, "there", |_| true).await;
+    assert!(third.commit > committed);
+    client.close().await;
 }
 
 fn put_all_back(kept: &Path, dir: &Path) {
@@ -94,15 +77,15 @@ fn put_all_back(kept: &Path, dir: &Path) {
     copy_directory(kept, dir);
 }
 
-#[test]
-fn a_node_restored_from_an_old_copy_of_its_directory_does_not_vote_until_it_has_caught_up() {
-    takes_no_part_until_it_has_caught_up(false, put_all_back);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_restored_from_an_old_copy_of_its_directory_does_not_vote_until_it_has_caught_up() {
+    takes_no_part_until_it_has_caught_up(false, put_all_back).await;
 }
 
 /// The directory as `init` made it: the same incarnation, never used as it says. Its peers know better.
-#[test]
-fn a_directory_that_was_wiped_and_made_anew_from_its_first_copy_does_not_vote_until_it_has_caught_up() {
-    takes_no_part_until_it_has_caught_up(true, put_all_back);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_that_was_wiped_and_made_anew_from_its_first_copy_does_not_vote_until_it_has_caught_up() {
+    takes_no_part_until_it_has_caught_up(true, put_all_back).await;
 }
 
 #[test]
@@ -111,14 +94,7 @@ fn a_fresh_directory_with_the_old_key_is_refused_with_advice() {
     let (dir, old) = (network.dir(0), network.dir(0).with_file_name("old"));
     std::fs::rename(&dir, &old).unwrap();
     let listen = quipu_testkit::reserve_address();
-    let options = InitOptions {
-        dir: dir.clone(),
-        name: "node1".to_owned(),
-        address: listen.to_string(),
-        listen,
-        passphrase: None,
-    };
-    node_dir::init(&options).unwrap();
+    crate::processes::init(&dir, (listen, listen), |_| {});
     for file in [config::KEY_FILE, config::GENESIS_FILE] {
         std::fs::copy(old.join(file), dir.join(file)).unwrap();
     }
@@ -171,28 +147,23 @@ fn cut_the_log(dir: &Path, bytes: u64) {
     file.set_len(length - bytes).unwrap();
 }
 
-#[test]
-fn a_node_that_lost_the_end_of_its_log_knows_it_from_the_watermark_and_recovers() {
-    let runtime = runtime();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_lost_the_end_of_its_log_knows_it_from_the_watermark_and_recovers() {
     let mut network = Processes::start(3);
-    let client = runtime.block_on(async { network.client() });
-    runtime.block_on(async {
-        write(&network, &client, "before", 10).await;
-        network.converged(&client).await;
-    });
+    let client = network.client();
+    write(&network, &client, "before", 10).await;
+    network.converged(&client).await;
     network.kill(2);
     cut_the_log(&network.dir(2), 2_000);
     network.launch(2);
-    runtime.block_on(async {
-        network
-            .status_of(&client, 2, "following", |status| {
-                status.role == "follower" && status.disk.lost.is_none()
-            })
-            .await;
-        write(&network, &client, "after", 2).await;
-        network.converged(&client).await;
-        client.close().await;
-    });
+    network
+        .status_of(&client, 2, "following", |status| {
+            status.role == "follower" && status.disk.lost.is_none()
+        })
+        .await;
+    write(&network, &client, "after", 2).await;
+    network.converged(&client).await;
+    client.close().await;
     let log = network.logged_since_launch(2);
     assert!(log.contains("the store has lost acknowledged writes"), "{log}");
 }
@@ -201,15 +172,12 @@ fn a_node_that_lost_the_end_of_its_log_knows_it_from_the_watermark_and_recovers(
 /// store itself says that its last block was damaged.
 ///
 /// Regression: the node skipped recovery after truncating a damaged log tail.
-#[test]
-fn a_node_whose_last_block_is_damaged_recovers_whatever_it_has_noted() {
-    let runtime = runtime();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_last_block_is_damaged_recovers_whatever_it_has_noted() {
     let mut network = Processes::start(3);
-    let client = runtime.block_on(async { network.client() });
-    let all = runtime.block_on(async {
-        write(&network, &client, "before", 5).await;
-        network.converged(&client).await
-    });
+    let client = network.client();
+    write(&network, &client, "before", 5).await;
+    let all = network.converged(&client).await;
     // Of the two that start again neither has led, so none remembers what the other has acknowledged.
     let mut followers = (0..3).filter(|node| all[*node].leader != Some(all[*node].slot));
     let (damaged, other) = (followers.next().unwrap(), followers.next().unwrap());
@@ -219,20 +187,15 @@ fn a_node_whose_last_block_is_damaged_recovers_whatever_it_has_noted() {
     std::fs::remove_file(dir.join(watermark::WATERMARK_FILE)).unwrap();
     network.launch(damaged);
     network.launch(other);
-    runtime.block_on(async {
-        network
-            .status_of(&client, damaged, "recovering", |status| status.role == "recovering")
-            .await;
-        client.close().await;
-    });
+    network.in_role(&client, damaged, "recovering").await;
+    client.close().await;
 }
 
-#[test]
-fn the_only_voter_does_not_start_without_what_it_acknowledged() {
-    let runtime = runtime();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_does_not_start_without_what_it_acknowledged() {
     let mut network = Processes::start(1);
-    let client = runtime.block_on(async { network.client() });
-    runtime.block_on(write(&network, &client, "before", 10));
+    let client = network.client();
+    write(&network, &client, "before", 10).await;
     network.kill(0);
     let dir = network.dir(0);
     let whole = tempfile::tempdir().unwrap();
@@ -243,16 +206,14 @@ fn the_only_voter_does_not_start_without_what_it_acknowledged() {
     // With the copy it goes on; and without it too, but only when told so.
     put_all_back(whole.path(), &dir);
     network.launch(0);
-    runtime.block_on(write(&network, &client, "again", 1));
+    write(&network, &client, "again", 1).await;
     network.kill(0);
     cut_the_log(&dir, 500);
     network.refused(0);
     std::fs::remove_file(dir.join(watermark::WATERMARK_FILE)).unwrap();
     network.launch(0);
-    runtime.block_on(async {
-        write(&network, &client, "after", 1).await;
-        client.close().await;
-    });
+    write(&network, &client, "after", 1).await;
+    client.close().await;
     let log = network.logged_since_launch(0);
     assert!(log.contains("there was no watermark file"), "{log}");
 }
@@ -266,12 +227,11 @@ fn flip_in_the_log(dir: &Path) {
     std::fs::write(path, bytes).unwrap();
 }
 
-#[test]
-fn what_the_only_voter_has_behind_a_damaged_record_is_still_there_when_it_has_refused_to_start() {
-    let runtime = runtime();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_the_only_voter_has_behind_a_damaged_record_is_still_there_when_it_has_refused_to_start() {
     let mut network = Processes::start(1);
-    let client = runtime.block_on(async { network.client() });
-    let receipts = runtime.block_on(write(&network, &client, "before", 10));
+    let client = network.client();
+    let receipts = write(&network, &client, "before", 10).await;
     network.kill(0);
     let dir = network.dir(0);
     flip_in_the_log(&dir);
@@ -284,39 +244,33 @@ fn what_the_only_voter_has_behind_a_damaged_record_is_still_there_when_it_has_re
     }
     flip_in_the_log(&dir);
     network.launch(0);
-    runtime.block_on(async {
-        let last = receipts.last().unwrap().version.height;
-        network
-            .status_of(&client, 0, "whole", |status| status.executed.height >= last)
-            .await;
-        client.close().await;
-    });
+    let last = receipts.last().unwrap().version.height;
+    network
+        .status_of(&client, 0, "whole", |status| status.executed.height >= last)
+        .await;
+    client.close().await;
 }
 
-#[test]
-fn the_only_voter_goes_on_without_a_damaged_block_when_told_so() {
-    let runtime = runtime();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_goes_on_without_a_damaged_block_when_told_so() {
     let mut network = Processes::start(1);
-    let client = runtime.block_on(async { network.client() });
-    let receipts = runtime.block_on(write(&network, &client, "before", 5));
+    let client = network.client();
+    let receipts = write(&network, &client, "before", 5).await;
     network.kill(0);
     let dir = network.dir(0);
     change(&dir, Family::Bodies, receipts[4].version.height);
     network.refused(0);
     std::fs::remove_file(dir.join(watermark::WATERMARK_FILE)).unwrap();
     network.launch(0);
-    runtime.block_on(async {
-        write(&network, &client, "after", 1).await;
-        client.close().await;
-    });
+    write(&network, &client, "after", 1).await;
+    client.close().await;
 }
 
-#[test]
-fn a_damaged_watermark_is_an_error_that_says_what_to_do() {
-    let runtime = runtime();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_watermark_is_an_error_that_says_what_to_do() {
     let mut network = Processes::start(1);
-    let client = runtime.block_on(async { network.client() });
-    runtime.block_on(write(&network, &client, "before", 1));
+    let client = network.client();
+    write(&network, &client, "before", 1).await;
     network.kill(0);
     let path = network.dir(0).join(watermark::WATERMARK_FILE);
     std::fs::write(&path, [0; 8192]).unwrap();

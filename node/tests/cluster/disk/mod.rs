@@ -1,8 +1,6 @@
 //! Disk faults on real nodes: a restored old copy, a lost log tail, corruption, a full disk, and failed reads, writes
 //! and syncs.
 
-use crate::processes;
-
 mod damage;
 mod lost;
 pub(crate) mod refusal;
@@ -11,18 +9,11 @@ mod space;
 use std::path::Path;
 use std::time::Duration;
 
-use processes::{Processes, put};
 use quipu_client::Client;
 use quipu_client::protocol::{ResponseBody, TransactionStatus};
 use quipu_testkit::wait_for_async;
 
-fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap()
-}
+use crate::processes::Processes;
 
 /// Writes `count` values, each until it is acknowledged.
 async fn write(network: &Processes, client: &Client, name: &str, count: usize) -> Vec<TransactionStatus> {
@@ -34,12 +25,7 @@ async fn write(network: &Processes, client: &Client, name: &str, count: usize) -
 }
 
 async fn write_one(network: &Processes, client: &Client, name: &str) -> TransactionStatus {
-    let transaction = put(
-        &network.client_key,
-        network.genesis.network_id(),
-        name,
-        &"x".repeat(300),
-    );
+    let transaction = network.put(name, &"x".repeat(300));
     wait_for_async(&format!("{name} is written"), async || {
         match client.submit(&transaction, Duration::from_secs(5)).await {
             Ok(ResponseBody::Executed(receipt)) => Ok(receipt),

@@ -5,7 +5,7 @@ use std::process::Command;
 use quipu_testkit::wait_until;
 use rustix::process::Signal;
 
-use super::{runtime, write};
+use super::write;
 use crate::processes::Processes;
 
 /// Whether calls can be made to fail here. In CI they must be.
@@ -21,18 +21,15 @@ pub(crate) fn can_refuse() -> bool {
 }
 
 /// A node that took a failed read for corruption would truncate blocks that it has acknowledged.
-#[test]
-fn a_disk_that_does_not_answer_at_the_start_costs_no_block() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_does_not_answer_at_the_start_costs_no_block() {
     if !can_refuse() {
         return;
     }
-    let runtime = runtime();
     let mut network = Processes::start(3);
-    let client = runtime.block_on(async { network.client() });
-    let tip = runtime.block_on(async {
-        write(&network, &client, "before", 60).await;
-        network.converged(&client).await[2].tip
-    });
+    let client = network.client();
+    write(&network, &client, "before", 60).await;
+    let tip = network.converged(&client).await[2].tip;
     (0..3).for_each(|node| network.kill(node));
     let mut refused = 0;
     for first in (20..=200).step_by(quipu_testkit::by_tier(36, 12)) {
@@ -52,41 +49,34 @@ fn a_disk_that_does_not_answer_at_the_start_costs_no_block() {
     let log = network.logged(2);
     assert!(!log.contains("truncating the log to fetch it again"), "{log}");
     (0..3).for_each(|node| network.launch(node));
-    runtime.block_on(async {
-        let status = network
-            .status_of(&client, 2, "following", |status| status.role != "waiting")
-            .await;
-        assert!(
-            status.tip.height >= tip.height && status.disk.lost.is_none(),
-            "{status:?}, it had {tip}"
-        );
-        client.close().await;
-    });
+    let status = network
+        .status_of(&client, 2, "following", |status| status.role != "waiting")
+        .await;
+    assert!(
+        status.tip.height >= tip.height && status.disk.lost.is_none(),
+        "{status:?}, it had {tip}"
+    );
+    client.close().await;
 }
 
 /// The state of a file is unknown after a failed fsync, so the node must neither retry nor acknowledge the write.
-#[test]
-fn a_node_whose_sync_fails_stops_and_takes_part_again_after_a_restart() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_sync_fails_stops_and_takes_part_again_after_a_restart() {
     if !can_refuse() {
         return;
     }
-    let runtime = runtime();
     let mut network = Processes::start(3);
-    let client = runtime.block_on(async { network.client() });
-    runtime.block_on(async {
-        write(&network, &client, "before", 5).await;
-        network.converged(&client).await;
-    });
+    let client = network.client();
+    write(&network, &client, "before", 5).await;
+    network.converged(&client).await;
     network.stop(2);
     network.launch_with_faults(2, "fdatasync:error=EIO:when=8");
-    runtime.block_on(async { write(&network, &client, "during", 40).await });
+    write(&network, &client, "during", 40).await;
     assert!(!network.ends(2), "it must not call that a success");
     // Whose sync it is, is a matter of chance: that of the log, or of a flush of what was executed.
     let log = network.logged_since_launch(2);
     assert!(log.contains("halting the node") && log.contains("fdatasync"), "{log}");
     network.launch(2);
-    runtime.block_on(async {
-        network.converged(&client).await;
-        client.close().await;
-    });
+    network.converged(&client).await;
+    client.close().await;
 }

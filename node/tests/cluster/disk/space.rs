@@ -10,8 +10,8 @@ use quipu_client::Client;
 use quipu_client::protocol::{NodeStatus, ResponseBody, Unavailable};
 use quipu_node::config::ConfigFile;
 
-use super::{runtime, write};
-use crate::processes::{Processes, put};
+use super::write;
+use crate::processes::Processes;
 
 const MIB: u64 = 1024 * 1024;
 const FLOOR_MIB: u64 = 24;
@@ -88,42 +88,39 @@ fn place(status: &NodeStatus, network: &Processes) -> usize {
     nodes.iter().position(|node| Some(node.slot) == status.leader).unwrap()
 }
 
-#[test]
-fn a_leader_with_a_full_disk_hands_over_and_follows_again_once_there_is_room() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_with_a_full_disk_hands_over_and_follows_again_once_there_is_room() {
     if !Disks::permitted() {
         return;
     }
-    let runtime = runtime();
     let disks = Disks::default();
     let mount = |dir: &Path| assert!(disks.mount(dir, 160));
     let mut network = Processes::make(3, mount, tune);
     (0..3).for_each(|node| network.launch(node));
-    let client = runtime.block_on(async { network.client() });
-    runtime.block_on(async {
-        let before = write(&network, &client, "before", 10).await;
-        let leader = place(&network.converged(&client).await[0], &network);
-        fill(&network.dir(leader), FLOOR_MIB / 2 * MIB);
-        network
-            .status_of(&client, leader, "a full follower", |status| {
-                status.disk.full && status.role != "leader"
-            })
-            .await;
-        let during = write(&network, &client, "during", 20).await;
-        let full = network
-            .status_of(&client, leader, "full still", |status| status.disk.full)
-            .await;
-        assert!(full.tip.height < during[19].version.height, "it took a block: {full:?}");
-        empty(&network.dir(leader));
-        network
-            .status_of(&client, leader, "roomy", |status| !status.disk.full)
-            .await;
-        network.converged(&client).await;
-        for receipt in before.iter().chain(&during) {
-            check(&network, &client, leader, receipt).await;
-        }
-        everybody_full(&network, &client).await;
-        client.close().await;
-    });
+    let client = network.client();
+    let before = write(&network, &client, "before", 10).await;
+    let leader = place(&network.converged(&client).await[0], &network);
+    fill(&network.dir(leader), FLOOR_MIB / 2 * MIB);
+    network
+        .status_of(&client, leader, "a full follower", |status| {
+            status.disk.full && status.role != "leader"
+        })
+        .await;
+    let during = write(&network, &client, "during", 20).await;
+    let full = network
+        .status_of(&client, leader, "full still", |status| status.disk.full)
+        .await;
+    assert!(full.tip.height < during[19].version.height, "it took a block: {full:?}");
+    empty(&network.dir(leader));
+    network
+        .status_of(&client, leader, "roomy", |status| !status.disk.full)
+        .await;
+    network.converged(&client).await;
+    for receipt in before.iter().chain(&during) {
+        check(&network, &client, leader, receipt).await;
+    }
+    everybody_full(&network, &client).await;
+    client.close().await;
     network.stop_all();
 }
 
@@ -133,7 +130,7 @@ async fn everybody_full(network: &Processes, client: &Client) {
     for node in 0..3 {
         network.status_of(client, node, "full", |status| status.disk.full).await;
     }
-    let late = put(&network.client_key, network.genesis.network_id(), "late", "value");
+    let late = network.put("late", "value");
     let answer = client.submit(&late, Duration::from_secs(4)).await;
     let Ok(ResponseBody::Unavailable(Unavailable::DiskFull { node })) = &answer else {
         panic!("{answer:?}")
@@ -155,12 +152,11 @@ async fn check(network: &Processes, client: &Client, node: usize, receipt: &quip
 }
 
 /// Without a floor the write itself fails: the process says so and ends, and does not try again (P9).
-#[test]
-fn a_write_that_fails_ends_the_process_and_nothing_acknowledged_is_lost() {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_fails_ends_the_process_and_nothing_acknowledged_is_lost() {
     if !Disks::permitted() {
         return;
     }
-    let runtime = runtime();
     let disks = Disks::default();
     let mount = |dir: &Path| assert!(disks.mount(dir, 160));
     let mut network = Processes::make(1, mount, |config| {
@@ -168,24 +164,17 @@ fn a_write_that_fails_ends_the_process_and_nothing_acknowledged_is_lost() {
         config.disk.min_free_mib = 0;
     });
     network.launch(0);
-    let client = runtime.block_on(async { network.client() });
-    let mut acknowledged = runtime.block_on(write(&network, &client, "before", 5));
+    let client = network.client();
+    let mut acknowledged = write(&network, &client, "before", 5).await;
     fill(&network.dir(0), 0);
-    runtime.block_on(async {
-        for number in 0..2_000 {
-            let value = put(
-                &network.client_key,
-                network.genesis.network_id(),
-                &number.to_string(),
-                &"x".repeat(4000),
-            );
-            match client.submit(&value, Duration::from_secs(2)).await {
-                Ok(ResponseBody::Executed(receipt)) => acknowledged.push(receipt),
-                _ if network.has_ended(0) => break,
-                _ => {} // slow, as a disk that others use can be
-            }
+    for number in 0..2_000 {
+        let value = network.put(&number.to_string(), &"x".repeat(4000));
+        match client.submit(&value, Duration::from_secs(2)).await {
+            Ok(ResponseBody::Executed(receipt)) => acknowledged.push(receipt),
+            _ if network.has_ended(0) => break,
+            _ => {} // slow, as a disk that others use can be
         }
-    });
+    }
     assert!(!network.ends(0), "it must not call that a success");
     let log = network.logged_since_launch(0);
     assert_eq!(log.matches("halting the node").count(), 1, "one cause: {log}");
@@ -201,11 +190,9 @@ fn a_write_that_fails_ends_the_process_and_nothing_acknowledged_is_lost() {
     assert!(log.contains("No space left on device") || failures[2] > 0, "{log}");
     empty(&network.dir(0));
     network.launch(0);
-    runtime.block_on(async {
-        write(&network, &client, "after", 1).await;
-        for receipt in &acknowledged {
-            check(&network, &client, 0, receipt).await;
-        }
-        client.close().await;
-    });
+    write(&network, &client, "after", 1).await;
+    for receipt in &acknowledged {
+        check(&network, &client, 0, receipt).await;
+    }
+    client.close().await;
 }

@@ -66,7 +66,7 @@ impl Served {
 
     /// A transaction of the member `client` that sets a key.
     fn put(&self, key: &str, value: &str) -> SignedTransaction {
-        put(&self.network.client_key, self.network.genesis.network_id(), key, value)
+        self.network.put(key, value)
     }
 
     /// Submits it, and answers with what came of it.

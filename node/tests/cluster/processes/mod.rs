@@ -67,7 +67,12 @@ type Program = Box<dyn Fn(usize) -> Command>;
 impl Processes {
     /// Makes and starts a network of `count` nodes.
     pub(crate) fn start(count: usize) -> Self {
-        let mut network = Self::make(count, |_| {}, |_| {});
+        Self::start_with(count, |_| {})
+    }
+
+    /// Like [`Self::start`]; `tune` edits each node's configuration.
+    pub(crate) fn start_with(count: usize, tune: impl Fn(&mut config::ConfigFile)) -> Self {
+        let mut network = Self::make(count, |_| {}, tune);
         (0..count).for_each(|node| network.launch(node));
         network
     }
@@ -88,23 +93,9 @@ impl Processes {
 
     /// Makes the directory of one more node, which is yet to be added to the network.
     pub(crate) fn join(&mut self, tune: impl Fn(&mut config::ConfigFile)) -> NodeFile {
-        let (number, address) = (self.count() + 1, reserve_address());
-        let wish = InitOptions {
-            dir: self.dir(self.count()),
-            name: format!("node{number}"),
-            listen: address,
-            address: address.to_string(),
-            passphrase: None,
-        };
-        let node = node_dir::init(&wish).unwrap();
-        let mut config = config::ConfigFile::new(address);
-        tune(&mut config);
-        std::fs::write(wish.dir.join(config::CONFIG_FILE), config.to_toml()).unwrap();
-        std::fs::copy(
-            self.dir(0).join(config::GENESIS_FILE),
-            wish.dir.join(config::GENESIS_FILE),
-        )
-        .unwrap();
+        let (dir, address) = (self.dir(self.count()), reserve_address());
+        let node = init(&dir, (address, address), tune);
+        std::fs::copy(self.dir(0).join(config::GENESIS_FILE), dir.join(config::GENESIS_FILE)).unwrap();
         self.nodes.push(Node::default());
         node
     }
@@ -128,24 +119,11 @@ impl Processes {
         let count = homes.len();
         let root = tempfile::tempdir().unwrap();
         let client_key = SecretKey::from_seed([200; 32]);
-        let nodes: Vec<_> = (1..=count)
-            .zip(homes)
-            .map(|(n, (listen, address))| {
-                let wish = InitOptions {
-                    dir: root.path().join(format!("node{n}")),
-                    name: format!("node{n}"),
-                    listen,
-                    address: address.to_string(),
-                    passphrase: None,
-                };
-                place(&wish.dir);
-                let node = node_dir::init(&wish).unwrap();
-                let mut config = config::ConfigFile::new(wish.listen);
-                tune(&mut config);
-                std::fs::write(wish.dir.join(config::CONFIG_FILE), config.to_toml()).unwrap();
-                node
-            })
-            .collect();
+        let nodes = Vec::from_iter((1..=count).zip(homes).map(|(n, home)| {
+            let dir = root.path().join(format!("node{n}"));
+            place(&dir);
+            init(&dir, home, &tune)
+        }));
         let administrator = SecretKey::from_seed([201; 32]);
         let began = TimeMs(clock::wall().get() - 1_000);
         let mut document = development::genesis("chaos", began, &nodes, &administrator, client_key.public()).unwrap();
@@ -339,6 +317,11 @@ impl Processes {
         .await
     }
 
+    /// Waits until a node has this role.
+    pub(crate) async fn in_role(&self, client: &Client, node: usize, role: &str) -> NodeStatus {
+        self.status_of(client, node, role, |status| status.role == role).await
+    }
+
     /// Stops a node gracefully if it is running.
     pub(crate) fn stop(&mut self, node: usize) {
         if let Some(status) = self.release(node).map(Process::terminate) {
@@ -373,6 +356,11 @@ impl Processes {
         }
     }
 
+    /// Like [`put`], by the member `client`.
+    pub(crate) fn put(&self, name: &str, value: &str) -> SignedTransaction {
+        put(&self.client_key, self.genesis.network_id(), name, value)
+    }
+
     pub(crate) fn client(&self) -> Client {
         self.client_to(ClientSettings::default(), |_, address| address.to_owned())
     }
@@ -404,6 +392,26 @@ impl Processes {
         })
         .await
     }
+}
+
+/// Creates the directory of a node, which is named after it.
+pub(crate) fn init(
+    dir: &Path,
+    (listen, address): (SocketAddr, SocketAddr),
+    tune: impl Fn(&mut config::ConfigFile),
+) -> NodeFile {
+    let options = InitOptions {
+        dir: dir.to_owned(),
+        name: dir.file_name().unwrap().to_str().unwrap().to_owned(),
+        listen,
+        address: address.to_string(),
+        passphrase: None,
+    };
+    let node = node_dir::init(&options).unwrap();
+    let mut config = config::ConfigFile::new(listen);
+    tune(&mut config);
+    std::fs::write(dir.join(config::CONFIG_FILE), config.to_toml()).unwrap();
+    node
 }
 
 /// The slot of a node. Slots are given out in the order in which the nodes are made.

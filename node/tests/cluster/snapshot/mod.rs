@@ -22,7 +22,6 @@ use quipu_node::clock;
 use quipu_node::config::ConfigFile;
 use quipu_testkit::{by_tier, wait_for_async};
 use rustix::process::Signal;
-use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use self::deceiver::Lie;
@@ -31,11 +30,6 @@ use crate::processes::{Processes, SHORT_LIFETIME_MS, body, converged, copies};
 
 const EAGER_BLOCKS: u64 = 50;
 const WAIT: Duration = Duration::from_secs(10);
-
-fn runtime() -> Runtime {
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    builder.worker_threads(2).enable_all().build().unwrap()
-}
 
 /// Makes a node prefer a snapshot as soon as it is [`EAGER_BLOCKS`] behind.
 fn eager(config: &mut ConfigFile) {
@@ -177,21 +171,19 @@ fn poll_every_millisecond(network: &Processes, node: usize, condition: impl Fn()
     }
 }
 
-#[test]
-fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_with_the_whole_chain() {
-    let runtime = runtime();
-    let _context = runtime.enter();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_with_the_whole_chain() {
     let mut network = Processes::make_forgetful(3, |_| {});
     (0..3).for_each(|node| network.launch(node));
     let (client, mut slots) = (network.client(), network.founders());
-    runtime.block_on(grow(&network, &client, &slots, by_tier(EAGER_BLOCKS, 3_000)));
+    grow(&network, &client, &slots, by_tier(EAGER_BLOCKS, 3_000)).await;
     // The snapshot omits those blocks, so the new node has to backfill them.
     network.stop_and_skip_replay_window();
     (0..3).for_each(|node| network.launch(node));
-    runtime.block_on(grow(&network, &client, &slots, by_tier(EAGER_BLOCKS, 1_000)));
+    grow(&network, &client, &slots, by_tier(EAGER_BLOCKS, 1_000)).await;
     let load = Load::begin(&network);
     let file = network.join(eager);
-    let slot = runtime.block_on(add(&network, &client, &file));
+    let slot = add(&network, &client, &file).await;
     // Each kill comes later after the start of the download, and so interrupts another step.
     const BEGUN: &str = "downloading a state snapshot";
     for life_ms in [5, 15, 30, 50, 80, 120, 170] {
@@ -207,57 +199,51 @@ fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_ends_wit
     println!("it was interrupted {interrupted} times");
     assert!(interrupted > 1);
     network.launch(3);
-    runtime.block_on(async {
-        let newcomer = client_of(&network, slot, &file);
-        network
-            .status_of(&newcomer, 3, "a learner", |status| status.role == "learner")
-            .await;
-        assert!(network.logged(3).contains("state sync complete"));
-        // What it does not know it does not deny.
-        let early = RequestBody::Block {
-            height: Some(Height(3)),
-        };
-        let answer = call_with_leader(&newcomer, slot, &early).await;
-        let unknown = matches!(answer, ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }));
-        assert!(unknown || matches!(answer, ResponseBody::Block { .. }), "{answer:?}");
-        println!("unknown at first: {unknown}");
+    let newcomer = client_of(&network, slot, &file);
+    network.in_role(&newcomer, 3, "learner").await;
+    assert!(network.logged(3).contains("state sync complete"));
+    // What it does not know it does not deny.
+    let early = RequestBody::Block {
+        height: Some(Height(3)),
+    };
+    let answer = call_with_leader(&newcomer, slot, &early).await;
+    let unknown = matches!(answer, ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }));
+    assert!(unknown || matches!(answer, ResponseBody::Block { .. }), "{answer:?}");
+    println!("unknown at first: {unknown}");
 
-        // The backfill has the lowest priority, so the deadline applies to each step and not to the whole.
-        // The count can fall: a node that lags again takes another snapshot, and each step counts from zero.
-        let mut seen = None;
-        loop {
-            let further = network.status_of(&newcomer, 3, "further with its backfill", |status| {
-                status.arriving.is_none() || status.arriving != seen
-            });
-            seen = further.await.arriving;
-            if seen.is_none() {
-                break;
-            }
+    // The backfill has the lowest priority, so the deadline applies to each step and not to the whole.
+    // The count can fall: a node that lags again takes another snapshot, and each step counts from zero.
+    let mut seen = None;
+    loop {
+        let further = network.status_of(&newcomer, 3, "further with its backfill", |status| {
+            status.arriving.is_none() || status.arriving != seen
+        });
+        seen = further.await.arriving;
+        if seen.is_none() {
+            break;
         }
-        let answer = call_with_leader(&newcomer, slot, &early).await;
-        assert!(
-            matches!(answer, ResponseBody::Block { block: Some(_), .. }),
-            "{answer:?}"
-        );
-        println!("{} writes went on meanwhile", load.end().await);
-        let founders = network.genesis.membership().nodes.iter().map(Endpoint::from);
-        let endpoints = founders.chain([endpoint(slot, &file)]).collect();
-        let all = Client::new(endpoints, &network.client_key, ClientSettings::default()).unwrap();
-        slots.push(slot);
-        converged(&slots, &all).await;
-        newcomer.close().await;
-        client.close().await;
-    });
+    }
+    let answer = call_with_leader(&newcomer, slot, &early).await;
+    assert!(
+        matches!(answer, ResponseBody::Block { block: Some(_), .. }),
+        "{answer:?}"
+    );
+    println!("{} writes went on meanwhile", load.end().await);
+    let founders = network.genesis.membership().nodes.iter().map(Endpoint::from);
+    let endpoints = founders.chain([endpoint(slot, &file)]).collect();
+    let all = Client::new(endpoints, &network.client_key, ClientSettings::default()).unwrap();
+    slots.push(slot);
+    converged(&slots, &all).await;
+    newcomer.close().await;
+    client.close().await;
     network.stop_all_alike();
     copies::compare(&network);
     copies::verify(&network);
 }
 
 /// The others have pruned what it lacks, and it is not so far behind that it would take a snapshot of its own accord.
-#[test]
-fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot() {
-    let runtime = runtime();
-    let _context = runtime.enter();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot() {
     let forgetful = |config: &mut ConfigFile| {
         config.history.keep_blocks = 5;
         config.history.snapshot_blocks = 1_000_000;
@@ -265,12 +251,12 @@ fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot() {
     let mut network = Processes::make_forgetful(3, forgetful);
     (0..3).for_each(|node| network.launch(node));
     let (client, slots) = (network.client(), network.founders());
-    let missed = runtime.block_on(grow(&network, &client, &slots, 5));
+    let missed = grow(&network, &client, &slots, 5).await;
     network.stop(2);
-    runtime.block_on(grow(&network, &client, &slots[..2], 20));
+    grow(&network, &client, &slots[..2], 20).await;
     network.stop_and_skip_replay_window();
     (0..2).for_each(|node| network.launch(node));
-    runtime.block_on(grow(&network, &client, &slots[..2], 1));
+    grow(&network, &client, &slots[..2], 1).await;
     network.wait_until("the others have pruned", || {
         (0..2).all(|node| network.deleted_below(node) > missed.plus(5))
     });
@@ -278,48 +264,40 @@ fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot() {
     network.stop_all();
     (0..3).for_each(|node| network.launch(node));
     network.wait_for_log(2, "node started");
-    runtime.block_on(converged(&slots[..2], &client));
+    converged(&slots[..2], &client).await;
     let load = Load::begin(&network);
     // SIGHUP must not kill the node, not even at the moment when it replaces its own process.
     poll_every_millisecond(&network, 2, || {
         network.process(2).signal(Signal::HUP);
         network.logged(2).contains("state sync complete")
     });
-    runtime.block_on(async {
-        println!("{} writes went on meanwhile", load.end().await);
-        network.converged(&client).await;
-        client.close().await;
-    });
+    println!("{} writes went on meanwhile", load.end().await);
+    network.converged(&client).await;
+    client.close().await;
     assert!(network.logged(2).contains("cannot catch up by replication"));
     network.stop_all();
     copies::verify(&network);
 }
 
 /// The first node is in the hands of a deceiver: a new one asks it first. Gives what the new one has logged.
-fn deceived(lie: Lie) -> String {
-    let runtime = runtime();
-    let _context = runtime.enter();
+async fn deceived(lie: Lie) -> String {
     let mut network = Processes::start(3);
     let client = network.client();
     let file = network.join(eager);
-    let slot = runtime.block_on(async {
-        grow(&network, &client, &network.founders(), EAGER_BLOCKS + 10).await;
-        add(&network, &client, &file).await
-    });
+    grow(&network, &client, &network.founders(), EAGER_BLOCKS + 10).await;
+    let slot = add(&network, &client, &file).await;
     network.stop(0);
     let deceiver = deceiver::start(&network, lie);
     network.launch(3);
-    runtime.block_on(async {
-        let newcomer = client_of(&network, slot, &file);
-        network
-            .status_of(&newcomer, 3, "a learner that names who lies", |status| {
-                status.role == "learner" && status.accused.is_empty() == (lie != Lie::Manifest)
-            })
-            .await;
-        newcomer.close().await;
-        client.close().await;
-        deceiver.close(CloseCode::Stopping).await;
-    });
+    let newcomer = client_of(&network, slot, &file);
+    network
+        .status_of(&newcomer, 3, "a learner that names who lies", |status| {
+            status.role == "learner" && status.accused.is_empty() == (lie != Lie::Manifest)
+        })
+        .await;
+    newcomer.close().await;
+    client.close().await;
+    deceiver.close(CloseCode::Stopping).await;
     let log = network.logged(3);
     assert!(log.contains("state sync complete"), "{log}");
     network.stop_all();
@@ -349,42 +327,46 @@ fn assert_named(log: &str, word: &str, expected: &str) {
     assert!(named[0].contains("node1") && named[0].contains(expected), "{log}");
 }
 
-#[test]
-fn a_false_chunk_is_refused_and_comes_from_another_node() {
-    assert_named(&deceived(Lie::Chunk), "sent invalid sync data", "invalid chunk");
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_false_chunk_is_refused_and_comes_from_another_node() {
+    assert_named(&deceived(Lie::Chunk).await, "sent invalid sync data", "invalid chunk");
 }
 
-#[test]
-fn a_false_manifest_is_refused_and_another_node_gives_its_own() {
-    assert_named(&deceived(Lie::Manifest), "sent invalid sync data", "invalid manifest");
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_false_manifest_is_refused_and_another_node_gives_its_own() {
+    assert_named(
+        &deceived(Lie::Manifest).await,
+        "sent invalid sync data",
+        "invalid manifest",
+    );
 }
 
-#[test]
-fn false_headers_are_refused_and_come_from_another_node() {
-    assert_named(&deceived(Lie::Headers), "sent invalid sync data", "invalid headers");
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn false_headers_are_refused_and_come_from_another_node() {
+    assert_named(
+        &deceived(Lie::Headers).await,
+        "sent invalid sync data",
+        "invalid headers",
+    );
 }
 
-#[test]
-fn a_peer_without_the_chunks_of_its_manifest_does_not_block_state_sync() {
-    let log = deceived(Lie::Promise);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_without_the_chunks_of_its_manifest_does_not_block_state_sync() {
+    let log = deceived(Lie::Promise).await;
     assert!(!log.contains("sent invalid sync data"), "{log}");
 }
 
-#[test]
-fn a_snapshot_for_which_there_is_no_room_does_not_block_the_start_and_leaves_nothing() {
-    let runtime = runtime();
-    let _context = runtime.enter();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_for_which_there_is_no_room_does_not_block_the_start_and_leaves_nothing() {
     let mut network = Processes::start(3);
     let client = network.client();
     let file = network.join(|config| {
         eager(config);
         config.disk.min_free_mib = 1_048_576;
     });
-    runtime.block_on(async {
-        grow(&network, &client, &network.founders(), EAGER_BLOCKS + 10).await;
-        add(&network, &client, &file).await;
-        client.close().await;
-    });
+    grow(&network, &client, &network.founders(), EAGER_BLOCKS + 10).await;
+    add(&network, &client, &file).await;
+    client.close().await;
     network.launch(3);
     network.wait_for_log(3, "node started");
     assert_eq!(
@@ -399,10 +381,8 @@ fn a_snapshot_for_which_there_is_no_room_does_not_block_the_start_and_leaves_not
     network.end_all();
 }
 
-#[test]
-fn a_peer_that_claims_to_be_far_ahead_makes_no_node_restart() {
-    let runtime = runtime();
-    let _context = runtime.enter();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_that_claims_to_be_far_ahead_makes_no_node_restart() {
     let tune = |config: &mut ConfigFile| {
         eager(config);
         config.log = "info,quipu_node::sync::lag_monitor=debug".to_owned();
@@ -418,7 +398,7 @@ fn a_peer_that_claims_to_be_far_ahead_makes_no_node_restart() {
             log.matches(&dismissed).count() >= by_tier(1, 2)
         });
     }
-    runtime.block_on(deceiver.close(CloseCode::Stopping));
+    deceiver.close(CloseCode::Stopping).await;
     network.stop_all();
     (1..3).for_each(|node| assert!(!network.logged(node).contains("; restarting ")));
 }
@@ -427,11 +407,11 @@ mod full_tier {
     use super::*;
 
     /// The node waits 20 seconds for progress. The unit tests of state sync check the same with a virtual clock.
-    #[test]
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "full tier"]
-    fn a_snapshot_of_an_unreachable_height_is_given_up_for_that_of_another_node() {
+    async fn a_snapshot_of_an_unreachable_height_is_given_up_for_that_of_another_node() {
         assert_named(
-            &deceived(Lie::Height),
+            &deceived(Lie::Height).await,
             "snapshot is unusable",
             "the download has stalled",
         );

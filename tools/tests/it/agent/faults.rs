@@ -66,8 +66,8 @@ fn the_real_agent_cannot_sign(net: &AgentNetwork) {
 fn a_mock_agent_answers_badly(net: &AgentNetwork) {
     net.ok("member revoke bob --administrator agent:acme.pub --sign revoke.request");
     net.ok("genesis new --name other --out other.toml acme.toml bank.toml");
-    fs::write(net.network.path("rows.csv"), "id,n\nnever,1\n").unwrap();
-    let files = || ["revoke.request", "other.toml"].map(|file| fs::read(net.network.path(file)).unwrap());
+    net.network.write("rows.csv", "id,n\nnever,1\n");
+    let files = || ["revoke.request", "other.toml"].map(|file| net.network.read(file));
     let before = files();
 
     let wrong = mock(net, "wrong", |frame| *frame.last_mut().unwrap() ^= 1);
@@ -105,7 +105,7 @@ fn the_agent_fails_half_way(net: &AgentNetwork) {
     for line in ["--network genesis.toml network status", "top --once"] {
         check(&mut refused_after(net, 1, line), "agent_refused", "cannot connect");
     }
-    fs::write(net.network.path("half.csv"), "id,n\nhalf1,1\nhalf2,2\n").unwrap();
+    net.network.write("half.csv", "id,n\nhalf1,1\nhalf2,2\n");
     let import = "tx import half.csv --key id --save half.signed --connect-key reader.key";
     check(&mut refused_after(net, 1, import), "agent_refused", "--resume");
     net.ok(&format!("{import} --resume"));

@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::Bank;
+use crate::run::Rows as _;
 use crate::run::text;
 
 #[test]
@@ -179,10 +180,7 @@ fn check_new_issuers(bank: &Bank) {
         bank.import("--key alice.key", "id,from,to,amount\nrow,alice,bob,1\n"),
         [1, 0, 0]
     );
-    for posting in bank.ok("asset statement bob EUR! --reverse --limit 2")["postings"]
-        .as_array()
-        .unwrap()
-    {
+    for posting in bank.ok("asset statement bob EUR! --reverse --limit 2")["postings"].rows() {
         let receipt = bank.text(&format!("receipt get {} --out receipt", text(&posting["transaction"])));
         assert!(
             receipt.contains("issuer organisation:development)") && !receipt.contains("\noperation "),

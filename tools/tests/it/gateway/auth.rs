@@ -162,7 +162,7 @@ mod full_tier {
              claims = {{ client_id = 'shop', scope = 'ledger' }}\n\
              key = 'client.key'\nnamespaces = ['default']\naccess = 'write'"
         );
-        fs::write(network.path("sso.toml"), config).unwrap();
+        network.write("sso.toml", config);
         // The gateway starts before the provider does.
         let mut command = network.plain(&words("gateway --config sso.toml"));
         command.env("SSL_CERT_FILE", "tls.crt");

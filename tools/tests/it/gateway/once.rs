@@ -13,6 +13,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::Gateway;
+use crate::run::Rows as _;
 use crate::run::network::{Network, signal, wait_for_leader};
 use crate::run::{daemon, text};
 
@@ -75,8 +76,7 @@ fn add_token(network: &Network, gateway: &Gateway, key: &str, namespace: &str) -
 /// How often a key of the ledger was written.
 pub(crate) fn versions(network: &Network, key: &str) -> usize {
     network.ok(&format!("history {key} --limit 1000"))["entries"]
-        .as_array()
-        .unwrap()
+        .rows()
         .len()
 }
 

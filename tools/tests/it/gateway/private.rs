@@ -132,10 +132,7 @@ fn only_the_private_scope_reaches_values_and_their_records() {
     put(&gateway, "first", SECRET).expect(200);
     let add = |grant: &str| token(&network, &format!("{grant} --key client.key --access write"));
     let tokens = [
-        (
-            fs::read_to_string(network.path("gw/token")).unwrap().trim().to_owned(),
-            403,
-        ),
+        (network.read_text("gw/token").trim().to_owned(), 403),
         (add("plain --namespace *"), 403),
         (add("elsewhere --namespace default --private write"), 403),
         (add("reader --namespace deals,default --private read"), 200),
@@ -243,7 +240,7 @@ fn values_are_exact_up_to_the_limit_and_each_failure_has_its_code() {
     assert_refused(&put_bytes(&format!("{PRICE}?readers=nobody"), b""), 422, "no_recipient");
     assert_refused(&put_bytes(&format!("{PRICE}?reader=bank"), b""), 400, "invalid_request");
 
-    fs::write(network.path("large"), large).unwrap();
+    network.write("large", large);
     network.ok(&format!("private put large --value-file large {OURS}"));
     for (path, status, code) in [
         ("deals/large", 413, "value_too_large"),

@@ -91,7 +91,7 @@ impl Iterator for Events {
 
 fn start(network: &Network, config: &str) -> Gateway {
     fs::create_dir_all(network.path("gateway")).unwrap();
-    fs::write(network.path("gateway/gateway.toml"), config).unwrap();
+    network.write("gateway/gateway.toml", config);
     Gateway::start(network.dir(), &network.path("gateway"), &[])
 }
 

@@ -1,6 +1,5 @@
 //! Starting and stopping, probes, TLS, keys in an agent, and the OpenAPI document.
 
-use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
@@ -103,7 +102,7 @@ fn it_serves_tls_and_reloads_only_a_valid_certificate() {
     assert_eq!(probe().expect(0).out, "ok\n");
     assert!(http::request(gateway.address, "GET /livez", &[], b"").is_err());
 
-    fs::write(network.path("tls.key"), "").unwrap();
+    network.write("tls.key", "");
     gateway.process.signal(Signal::HUP);
     gateway.process.wait_for_log("keeping the previous");
     probe().expect(0);

@@ -1,7 +1,5 @@
 //! The write routes: every operation, policies, shards, scopes and invalid requests.
 
-use std::fs;
-
 use quipu_testkit::http::Response;
 use serde_json::{Value, json};
 
@@ -214,7 +212,7 @@ fn the_reads_of_a_new_rule_are_declared_and_its_refusal_is_named() {
     let gateway = start(&network);
     apply(&gateway, "default", &[put("limit")]).expect(200);
     let rules = "[rule.limit]\ncheck = 'new <= get(\"default\", \"limit\")'\nmessage = 'too much'\n";
-    fs::write(network.path("rules.toml"), rules).unwrap();
+    network.write("rules.toml", rules);
     network.ok("rules set rules.toml --namespace default");
     apply(&gateway, "default", &[put("a")]).expect(200);
     let refused = gateway

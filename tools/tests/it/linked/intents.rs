@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::market::Market;
 use crate::run::CommandOutput;
+use crate::run::Rows as _;
 
 /// Checks the exit code, and that the error mentions `cause`.
 #[track_caller]
@@ -62,13 +63,7 @@ fn a_swap_commits_or_aborts_on_both_ledgers() {
     let id = market.trade("dear", 71, "1h");
     refused(send("dear"), 6, "insufficient_funds");
     let shown = market.ok("cash", &format!("intent show {id} --key bob.key"));
-    let mut statuses = Vec::from_iter(
-        shown["ledgers"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|it| it["status"].to_string()),
-    );
+    let mut statuses = Vec::from_iter(shown["ledgers"].rows().iter().map(|it| it["status"].to_string()));
     statuses.sort();
     assert_eq!(
         (&shown["decision"], statuses.concat().as_str()),
@@ -84,13 +79,7 @@ fn a_swap_commits_or_aborts_on_both_ledgers() {
     // An intent in doubt holds its locks against writes, other intents and the removal of the link.
     let id = market.trade("slow", 5, "1h");
     market.ok("bonds", "intent send slow.intent --key alice.key --until prepared");
-    assert_eq!(
-        market.ok("cash", "intent list")["intents"][0]["locks"]
-            .as_array()
-            .unwrap()
-            .len(),
-        3
-    );
+    assert_eq!(market.ok("cash", "intent list")["intents"][0]["locks"].rows().len(), 3);
     let pay = "asset transfer 1 --to alice --asset cash --namespace assets --key bob.key --timeout 2s";
     refused(market.run("cash", pay), 6, "locked");
     market.trade("rival", 6, "1h");
@@ -168,7 +157,7 @@ fn administrators_end_an_intent_whose_home_is_lost_and_verify_finds_the_conflict
     market.ok("bonds", "network down");
 
     market.ok("cash", &format!("intent end {id} --abort"));
-    assert_eq!(market.ok("cash", "intent list")["intents"].as_array().unwrap().len(), 1);
+    assert_eq!(market.ok("cash", "intent list")["intents"].rows().len(), 1);
     let verified = market.verify("node1").expect(3);
     assert!(verified.err.contains("not_atomic"), "{}", verified.err);
     let intents = &first_line(&verified)["intents"];

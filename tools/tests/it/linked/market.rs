@@ -59,7 +59,7 @@ impl Market {
     }
 
     pub(super) fn write(&self, name: &str, content: &impl ToString) {
-        std::fs::write(self.0.path(name), content.to_string()).unwrap();
+        self.0.write(name, content.to_string());
     }
 
     /// Writes `NAME.intent`, in which Alice sells a bond to Bob. `bonds` is its home. Returns its id.

@@ -9,8 +9,9 @@ use quipu_ledger::shard::{Bucket, MoveKind, MoveStep, Ring};
 use quipu_ledger::step::Step;
 use serde_json::{Value, json};
 
+use crate::run::Rows as _;
 use crate::run::network::{Network, create_ledger};
-use crate::run::text;
+use crate::run::{assert_has, text};
 
 /// A timeout for commands that wait for a stopped shard. A running one responds well within it.
 const SHORT: &str = "--timeout 4s";
@@ -72,11 +73,6 @@ fn send(net: &Network, request: &Value) {
     ));
 }
 
-#[track_caller]
-fn assert_has(text: &str, part: &str) {
-    assert!(text.contains(part), "no {part:?} in:\n{text}");
-}
-
 #[test]
 fn governance_reaches_every_shard_or_says_that_it_has_not() {
     let net = two_shards("");
@@ -126,7 +122,7 @@ fn a_write_during_the_init_waits_and_does_not_block_it() {
     start(&net, "shard1");
     start(&net, "shard2");
     let written = net.ok("shard init shard2 --network shard1 --sign requests");
-    let (early, late) = written["requests"].as_array().unwrap().split_at(2);
+    let (early, late) = written["requests"].rows().split_at(2);
     let (first, second) = (text(&early[0]["ledger"]), text(&late[0]["ledger"]));
     let put = format!("tx put {} 1 --network {first}", key(&net, &second, &second));
     for request in early {
@@ -142,10 +138,7 @@ fn a_write_during_the_init_waits_and_does_not_block_it() {
 /// Has the shards approve the addition of `south`, and moves nothing.
 fn approve_south(net: &Network, dir: &str) {
     start(net, "south");
-    for request in net.ok(&format!("shard add south --sign {dir}"))["requests"]
-        .as_array()
-        .unwrap()
-    {
+    for request in net.ok(&format!("shard add south --sign {dir}"))["requests"].rows() {
         send(net, request);
     }
 }
@@ -212,11 +205,7 @@ mod full_tier {
         net.ok("namespace add notes --writers everyone");
         stop(&net, "shard1");
 
-        fs::write(
-            net.path("put.json"),
-            json!([{"op": "put", "key": far, "value": "1"}]).to_string(),
-        )
-        .unwrap();
+        net.write("put.json", json!([{"op": "put", "key": far, "value": "1"}]).to_string());
         net.ok("tx apply put.json");
         assert_eq!(net.ok(&format!("history {far}"))["entries"][0]["value"], "1");
         // The second shard has a namespace of this name too, but with other keys.
@@ -279,7 +268,7 @@ mod full_tier {
         net.ok("member add clerk clerk.key --role writer");
         let written = net.ok("shard add south --sign requests");
         net.ok("member revoke clerk");
-        for request in written["requests"].as_array().unwrap() {
+        for request in written["requests"].rows() {
             send(&net, request);
         }
         assert_has(&net.run("shard move").expect(1).error().1, "but not on shard south");
@@ -358,7 +347,7 @@ mod full_tier {
         let put = format!("tx put {key} second --if-absent");
         assert_eq!(net.run(&put).expect(6).error().0, "requirement_failed");
         assert_eq!(net.ok("scan")["entries"][0]["value"], "first");
-        fs::write(net.path("row.csv"), format!("id\n{key}\n")).unwrap();
+        net.write("row.csv", format!("id\n{key}\n"));
         net.ok("tx import row.csv --key id --value id");
         assert_eq!(net.ok(&format!("get {key} --network south"))["value"], key);
         assert_has(&net.run("doctor .").expect(1).out, "served by both shard1 and south");

@@ -12,6 +12,7 @@ use quipu_testkit::{Process, http, reserve_address, wait_for, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use crate::run::Rows as _;
 use crate::run::network::{Network, create_ledger, listed, signal};
 use crate::run::{number, text, words};
 
@@ -33,29 +34,19 @@ fn node(net: &Network, ledger: &str) -> Value {
 
 fn in_doubt(net: &Network, ledger: &str) -> usize {
     net.ok(&format!("--network {ledger} intent list"))["intents"]
-        .as_array()
-        .unwrap()
+        .rows()
         .len()
 }
 
 /// Writes an input that gives each of `keys` keys the values 0, 1 and 2.
 fn write_records(net: &Network, keys: usize) {
     let rows = (0..keys * 3).map(|index| format!("k{},{}\n", index / 3, index % 3));
-    fs::write(
-        net.path("records.csv"),
-        format!("id,value\n{}", String::from_iter(rows)),
-    )
-    .unwrap();
+    net.write("records.csv", format!("id,value\n{}", String::from_iter(rows)));
 }
 
 fn values(net: &Network, line: &str) -> Vec<String> {
     let listing = net.ok(&format!("--network north {line}"));
-    listing["entries"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|entry| text(&entry["value"]))
-        .collect()
+    listing["entries"].column("value")
 }
 
 #[test]
@@ -65,11 +56,7 @@ fn a_ledger_that_is_down_keeps_only_its_own_locks() {
     north("link add east --both");
     north("link add south --both");
     for name in ["a", "b"] {
-        fs::write(
-            net.path("leg"),
-            json!([{"op": "put", "key": name, "value": "1"}]).to_string(),
-        )
-        .unwrap();
+        net.write("leg", json!([{"op": "put", "key": name, "value": "1"}]).to_string());
         north(&format!(
             "intent new {name} --leg north client leg --leg east client leg --leg south client leg --deadline 1h"
         ));
@@ -168,9 +155,9 @@ fn an_import_fills_the_shards_that_are_up_and_resumes_with_the_rest() {
     assert_eq!(values(&net, "scan"), ["2"; 60]);
 
     // A crash can lose the lines that are not synced, and tear the last one.
-    let journal = fs::read_to_string(net.path("journal")).unwrap();
+    let journal = net.read_text("journal");
     let attempts = journal.split_inclusive('\n').filter(|line| !line.contains("applied"));
-    fs::write(net.path("journal"), String::from_iter(attempts) + "17 app").unwrap();
+    net.write("journal", String::from_iter(attempts) + "17 app");
     assert_eq!(net.ok(IMPORT)["already"], "180");
     assert_eq!(values(&net, "history k5"), ["0", "1", "2"]);
     signal(&south, Signal::STOP);
@@ -199,13 +186,7 @@ mod full_tier {
         let north = |line: &str| net.ok(&format!("--network north {line}"));
         let link = |from: &str, name: &str| {
             let links = net.ok(&format!("--network {from} link list"));
-            links["links"]
-                .as_array()
-                .unwrap()
-                .iter()
-                .find(|link| link["name"] == name)
-                .unwrap()["urls"]
-                .clone()
+            links["links"].row("name", name)["urls"].clone()
         };
         let [one, two, three] = [1, 2, 3].map(|number| format!("https://{number}.example"));
         north(&format!("link add east --name orient --url {one}"));

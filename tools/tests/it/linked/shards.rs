@@ -6,16 +6,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_client::linked::{Ledger, Ledgers, Shards};
+use quipu_client::linked::{Ledgers, Shards};
 use quipu_client::protocol::Consistency;
-use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::id::NetworkId;
-use quipu_crypto::key_file;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::range::KeyRange;
 use quipu_testkit::{by_tier, wait_until};
 use serde_json::Value;
 
+use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::text;
 
@@ -24,10 +23,11 @@ fn default() -> Namespace {
 }
 
 pub(super) async fn connect(network: &Network) -> Shards {
-    let genesis = quipu_genesis::ceremony::read_complete(&network.path("genesis.toml")).unwrap();
-    let key = key_file::read(&network.path("client.key"), None).unwrap();
-    let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
-    let ledgers = Ledgers::new(Ledger::new(genesis, client, key, Duration::from_secs(120)));
+    let ledgers = Ledgers::new(crate::load::ledger(
+        network.dir(),
+        &network.path("client.key"),
+        Duration::from_secs(120),
+    ));
     ledgers.shards(&default()).await.unwrap().unwrap()
 }
 
@@ -87,8 +87,7 @@ async fn write_until(shards: &Shards, writer: usize, stop: &AtomicBool) -> BTree
 fn column(listed: &Value, field: &str) -> Vec<usize> {
     Vec::from_iter(
         listed["shards"]
-            .as_array()
-            .unwrap()
+            .rows()
             .iter()
             .map(|shard| text(&shard[field]).parse().unwrap()),
     )
@@ -240,7 +239,7 @@ fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
         .run(&format!("shard init {other} --sign requests"))
         .expect(0)
         .json();
-    let requests = written["requests"].as_array().unwrap();
+    let requests = written["requests"].rows();
     let send = |request: &Value| {
         let is_north = request["network"] == north.run("network status").json()["network"];
         let file = north.path(&text(&request["file"]));

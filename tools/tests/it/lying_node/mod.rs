@@ -47,7 +47,7 @@ impl Deceived {
             ceremony::read_complete(&genesis).unwrap(),
             key_file::read(&key, None).unwrap(),
         );
-        fs::write(network.path("row.csv"), "key,value\na,1\n").unwrap();
+        network.write("row.csv", "key,value\na,1\n");
         Self {
             _nodes,
             network,
@@ -167,7 +167,7 @@ const SAVED_IMPORT: &str = "tx import row.csv --key key --value value --save row
 /// Runs an import whose first transaction fails at its declared read, and whose second is applied.
 async fn overtaken_import(network: Network, nodes: &[&str]) -> Deceived {
     let rule = "[rule.limit]\ncheck = \"key != 'a' || get('default', '{a}limit') != 0\"\nmessage = 'Too much.'";
-    fs::write(network.path("rules.toml"), rule).unwrap();
+    network.write("rules.toml", rule);
     network.ok("rules set rules.toml --namespace default");
     network.ok("tx put {a}limit 1");
     network.ok("network down");

@@ -57,7 +57,7 @@ pub(super) fn check(network: &Network, databases: &[Database]) {
         "development"
     );
 
-    fs::write(network.path("password"), format!("{PASSWORD}\n")).unwrap();
+    network.write("password", format!("{PASSWORD}\n"));
     let mut command = mirror(&url);
     command
         .env_remove("PGPASSWORD")

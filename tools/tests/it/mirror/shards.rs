@@ -1,7 +1,5 @@
 //! One database mirrors all shards of a network, also while shards come and go.
 
-use std::fs;
-
 use super::compare;
 use super::database::Database;
 use crate::run::network::Network;
@@ -10,7 +8,7 @@ const KEYS: u64 = 60;
 
 fn import_keys(network: &Network, value: &str) {
     let rows = String::from_iter((0..KEYS).map(|key| format!("key{key},{value}\n")));
-    fs::write(network.path("rows.csv"), format!("id,value\n{rows}")).unwrap();
+    network.write("rows.csv", format!("id,value\n{rows}"));
     network.ok("tx import rows.csv --key id");
 }
 

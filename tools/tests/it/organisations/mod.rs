@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::run::folder::Folder;
 use crate::run::founding::Founding;
-use crate::run::{CommandOutput, command, daemon, said};
+use crate::run::{CommandOutput, command, daemon, said, words};
 
 /// Local nodes, each in a folder named after it, and the seed nodes through which commands reach them.
 pub(crate) struct Network {
@@ -58,6 +58,11 @@ impl Network {
             .env("QUIPU_KEY", "clerk-acme.key")
             .env("QUIPU_CONTACTS", self.contacts.join(","));
         said(&mut command)
+    }
+
+    /// Like [`Self::quipu`], with arguments that are separated by spaces.
+    pub(crate) fn run(&self, line: &str) -> CommandOutput {
+        self.quipu(&words(line))
     }
 
     pub(crate) fn daemon(&self, words: &[&str]) -> CommandOutput {

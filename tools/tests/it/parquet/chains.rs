@@ -18,6 +18,7 @@ use super::duckdb::{DuckDb, select};
 use crate::generated::chain::{ExportedChain, grant, instruct};
 use crate::generated::names::{ALICE, BOB, CAROL, account, hold_action, member, name, payment, put_bytes};
 use crate::generated::traffic::Traffic;
+use crate::run::Rows as _;
 use crate::run::text;
 
 /// Writes the tables of a chain, or adds to them.
@@ -60,19 +61,10 @@ fn check(db: &mut DuckDb, dir: &Path, chain: &ExportedChain) {
     }
     written.sort_by(|a, b| a.0.cmp(&b.0));
     let mut found = Vec::new();
-    for namespace in db
-        .column("SELECT DISTINCT namespace FROM operations ORDER BY 1")
-        .as_array()
-        .unwrap()
-    {
+    for namespace in db.column("SELECT DISTINCT namespace FROM operations ORDER BY 1").rows() {
         let state = db.query("current_state", &json!({"namespace": namespace}));
         let rows = select(&state, "key value height position");
-        found.extend(
-            rows.as_array()
-                .unwrap()
-                .iter()
-                .map(|row| (text(namespace), row.clone())),
-        );
+        found.extend(rows.rows().iter().map(|row| (text(namespace), row.clone())));
     }
     assert_eq!(found, written);
     balances.sort_by_key(|row| [0, 1, 2].map(|column| text(&row[column])));

@@ -147,7 +147,7 @@ mod full_tier {
         let net = Network::up(1);
         net.ok("shard init");
         // Writes of one key take a block each.
-        fs::write(net.path("records.csv"), format!("id,value\n{}", "k,1\n".repeat(1030))).unwrap();
+        net.write("records.csv", format!("id,value\n{}", "k,1\n".repeat(1030)));
         net.ok("tx import records.csv --key id");
         let export = |source: &str| net.ok(&format!("export {source} --format parquet --out tables"));
         export("node1");
@@ -165,7 +165,7 @@ mod full_tier {
         assert_eq!(store.prune(Height(500)).unwrap(), Height(500));
         drop(store);
 
-        let first_range = || fs::read(net.path("tables/writes/000000000000-000000001023.parquet")).unwrap();
+        let first_range = || net.read("tables/writes/000000000000-000000001023.parquet");
         let (before, continued) = (first_range(), export("node1"));
         assert_ne!(continued["added_transactions"], "0");
         assert_eq!(continued["has_ledger_columns"], false);

@@ -4,7 +4,7 @@ mod library;
 mod lying_node;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::{fs, thread};
+use std::thread;
 
 use quipu_client::private::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use quipu_testkit::{S3Server, wait_until};
@@ -100,7 +100,7 @@ fn a_pruned_node_serves_everything_but_old_versions_and_their_receipts() {
 #[ignore = "full tier: it starts two ledgers"]
 fn a_sharded_network_has_private_values_only_in_an_unsharded_namespace() {
     let network = Network::sharded(2);
-    fs::write(network.path("value"), MARKER).unwrap();
+    network.write("value", MARKER);
     let run = |line: &str, name| {
         network.run(&format!(
             "private {line} --namespace {name} --vault vault --identity id"
@@ -116,7 +116,7 @@ fn a_sharded_network_has_private_values_only_in_an_unsharded_namespace() {
     assert_eq!(run("get price --raw --network shard2", "deals").expect(0).out, MARKER);
 
     let rules = network.run_text("rules show --namespace deals").expect(0).out;
-    fs::write(network.path("rules.toml"), rules.replace("deals", "default")).unwrap();
+    network.write("rules.toml", rules.replace("deals", "default"));
     network.ok("rules set rules.toml --namespace default");
     for line in ["init", "put price --value-file value", "erase price", "sync"] {
         assert_eq!(run(line, "default").expect(1).error().0, "not_private");

@@ -87,13 +87,7 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     network
         .run(&format!("export {place} --format ndjson --out chain.ndjson"))
         .expect(0);
-    assert!(
-        fs::read_to_string(network.path("chain.ndjson"))
-            .unwrap()
-            .lines()
-            .count() as u64
-            > last
-    );
+    assert!(network.read_text("chain.ndjson").lines().count() as u64 > last);
     network
         .run(&format!("import {place} --genesis genesis.toml --dir imported"))
         .expect(0);
@@ -154,11 +148,11 @@ fn a_peer_refuses_a_certified_segment_of_an_abandoned_chain() {
     copy("earlier", "node1");
 
     // The node must not write to the ring itself, or the writer would notice the fork before the peer.
-    let config = fs::read_to_string(network.path("node1/node.toml")).unwrap();
+    let config = network.read_text("node1/node.toml");
     network.reserve_peer_ports(&[1]);
     let up = network.run("network up --archive-peers 1 --detach").expect(0).json();
     network.down();
-    fs::write(network.path("node1/node.toml"), config).unwrap();
+    network.write("node1/node.toml", config);
     fs::remove_dir_all(network.path("peer1/segments")).unwrap();
     network.run("network up --detach").expect(0);
     network.run("tx put parcel sent").expect(0);

@@ -1,11 +1,11 @@
 //! Rules in a sharded namespace.
 
 use std::collections::BTreeMap;
-use std::fs;
 
 use serde_json::{Value, json};
 
 use super::{PARENT_RULE, assert_has, refused_by, write, write_records};
+use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::text;
 
@@ -61,7 +61,7 @@ fn rules_reach_every_shard_and_read_only_their_own() {
     assert_eq!(import_families(&network, "--dry-run")["failed"], "0");
     assert_eq!(import_families(&network, "--save journal")["applied"], "120");
     // A crash can lose these lines. The attempts must then be signed again with the same reads.
-    let journal = fs::read_to_string(network.path("journal")).unwrap();
+    let journal = network.read_text("journal");
     let attempts = Vec::from_iter(
         journal
             .split_inclusive('\n')
@@ -121,10 +121,7 @@ mod full_tier {
             json!({"parent": format!("{{{tag}}}")})
         ));
 
-        for request in network.ok("shard remove shard2 --sign requests")["requests"]
-            .as_array()
-            .unwrap()
-        {
+        for request in network.ok("shard remove shard2 --sign requests")["requests"].rows() {
             network.ok(&format!("request send {}", text(&request["file"])));
         }
         diverge();

@@ -4,6 +4,7 @@ use quipu_testkit::by_tier;
 use serde_json::{Value, json};
 
 use super::{PARENT_RULE, assert_has, refused_by, write, write_records};
+use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, number, said, text};
 use crate::site::{replace_file, surroundings};
@@ -39,12 +40,7 @@ fn height(network: &Network) -> u64 {
 /// The number of transactions in the blocks above `height`.
 fn transactions_after(network: &Network, height: u64) -> u64 {
     let blocks = network.run(&format!("watch --from {height} --once")).expect(0).out;
-    let count = |line: &str| {
-        line.parse::<Value>().unwrap()["transaction_details"]
-            .as_array()
-            .unwrap()
-            .len()
-    };
+    let count = |line: &str| line.parse::<Value>().unwrap()["transaction_details"].rows().len();
     blocks.lines().skip(1).map(count).sum::<usize>() as u64
 }
 

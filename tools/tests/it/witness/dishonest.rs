@@ -20,10 +20,7 @@ type Lie = Box<dyn Fn(Request) -> Option<Response> + Send>;
 /// Serves `lie` with the key and the address of the stopped `witness1`. It needs a tokio runtime.
 fn start_liar(net: &Network, lie: &Arc<Mutex<Lie>>) {
     let key = key_file::read(&net.path("witness1/data/witness.key"), None).unwrap();
-    let address = fs::read_to_string(net.path("witness1/address"))
-        .unwrap()
-        .parse()
-        .unwrap();
+    let address = net.read_text("witness1/address").parse().unwrap();
     let tls = TlsIdentity::new(&key).unwrap().server(&[ALPN]).unwrap();
     let endpoint = quinn::Endpoint::server(quinn::ServerConfig::with_crypto(Arc::new(tls)), address).unwrap();
     let lie = Arc::clone(lie);
@@ -106,7 +103,7 @@ fn one_lying_or_silent_witness_hinders_no_other() {
     wait_for_gauge(net, "witness_up", "witness2", |up| up == 1);
     the_others_cosign(&put(net));
     wait_for_gauge(net, "lag_seconds", "witness1", |lag| lag > 0);
-    let log = fs::read_to_string(net.path("feeder/feeder.log")).unwrap();
+    let log = net.read_text("feeder/feeder.log");
     let (_, last_run) = log.rsplit_once("feeding 4").unwrap();
     assert!(
         !last_run.contains("witness1"),

@@ -39,7 +39,7 @@ fn a_feeder_stays_with_its_node_until_its_key_is_revoked() {
     // An idle chain is witnessed up to its end.
     wait_for_gauge(net, "witness_height", "witness1", |height| height > 0);
     // The network's own feeder is restarted when its node is stopped.
-    let log = fs::read_to_string(net.path("feeder/feeder.log")).unwrap();
+    let log = net.read_text("feeder/feeder.log");
     let node = log
         .lines()
         .find_map(|line| line.strip_prefix("feeding 1 witness(es) from "))
@@ -48,9 +48,7 @@ fn a_feeder_stays_with_its_node_until_its_key_is_revoked() {
     let states = fs::File::create(net.path("states.log")).unwrap();
     let feeder = Process::adopt(net.plain(&words(&feed)).stdout(states).spawn().unwrap());
     let wait_for_line = |text| {
-        wait_until(text, || {
-            fs::read_to_string(net.path("states.log")).unwrap().contains(text)
-        });
+        wait_until(text, || net.read_text("states.log").contains(text));
     };
     wait_for_line("witness1: current");
     net.ok(&format!("network stop {node}"));
@@ -105,7 +103,7 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
     let backup = text(&net.ok("backup create --key acme.key")["backup"]);
     wait_until("the node has pruned", || {
         put(net);
-        deleted_below(&fs::read_to_string(net.path("acme/node.log")).unwrap()) > 30
+        deleted_below(&net.read_text("acme/node.log")) > 30
     });
     let feed_a_new_witness = |node: &str| {
         net.ok("network stop witness1");
@@ -125,8 +123,8 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
             .unwrap()
             .witnesses()[0]
             .key;
-        let policy = fs::read_to_string(net.path("witnesses.toml")).unwrap();
-        fs::write(net.path("witnesses.toml"), policy.replace(&old.to_string(), key)).unwrap();
+        let policy = net.read_text("witnesses.toml");
+        net.write("witnesses.toml", policy.replace(&old.to_string(), key));
         net.ok("network start witness1");
         let feed = net.plain(&words(&format!("witness feed {POLICY} --node {node}")));
         let _feeder = Process::spawn(feed, &net.path("second.log"));

@@ -1,6 +1,5 @@
 //! The nodes behind the gateway: their credentials, their failures, and servers that are not nodes.
 
-use std::fs;
 use std::process::Command;
 
 use quipu_testkit::ScriptedServer;
@@ -58,13 +57,13 @@ fn configured_nodes_are_tried_with_the_gateways_own_token() {
     openssl(
         "req -x509 -newkey ed25519 -nodes -subj /CN=n -addext subjectAltName=IP:127.0.0.1 -keyout tls.key -out tls.pem",
     );
-    fs::write(network.path("node.token"), "abc\n").unwrap();
+    network.write("node.token", "abc\n");
     network.ok("network up --detach");
     network.down();
-    let secured = fs::read_to_string(network.path("node1/node.toml")).unwrap()
+    let secured = network.read_text("node1/node.toml")
         + "\n[http.tls]\ncertificate = '../tls.pem'\nkey = '../tls.key'\n[[http.tokens]]\nname = 'gateway'\n\
            sha256 = 'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad'";
-    fs::write(network.path("node1/node.toml"), secured).unwrap();
+    network.write("node1/node.toml", secured);
     let up = network.ok("network up --detach");
     let (id, url) = (text(&up["network"]), text(&up["nodes"][0]["http"]));
     let written = network.ok("tx put key value");
@@ -151,7 +150,7 @@ fn configured_nodes_are_tried_with_the_gateways_own_token() {
 #[test]
 fn a_token_for_another_machine_without_tls_gets_a_warning() {
     let network = Network::created(1);
-    fs::write(network.path("node.token"), "abc").unwrap();
+    network.write("node.token", "abc");
     // The gateway contacts these only for a read.
     let urls = "['http://plain.invalid', 'https://secure.invalid', 'http://127.0.0.1:1']";
     let log = start(
@@ -177,7 +176,7 @@ fn unusable_settings_are_refused_at_the_start() {
         ("ca = 'genesis.toml'", "no certificate"),
         ("shards.east.token_file = 'token'", "[reads.shards.east] needs `urls`"),
     ] {
-        fs::write(network.path("reads.toml"), format!("[reads]\n{settings}")).unwrap();
+        network.write("reads.toml", format!("[reads]\n{settings}"));
         let refused = network.run("gateway --dir gateway --config reads.toml --listen 127.0.0.1:0");
         let error = format!("{:?}", refused.expect(2).error());
         assert!(error.contains(cause) && !error.contains("hunter2"), "{error}");

@@ -126,7 +126,7 @@ fn a_shard_gets_only_the_token_of_its_own_section() {
     let token = "\n[[http.tokens]]\nname = 'gateway'\n\
                  sha256 = 'ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad'";
     fs::write(&file, fs::read_to_string(&file).unwrap() + token).unwrap();
-    fs::write(network.path("node.token"), "abc").unwrap();
+    network.write("node.token", "abc");
     let up = network.ok("network up --dir shard2 --detach");
     let (path, token_file) = (format!("/v1/transactions/{id}"), "token_file = '../node.token'");
 
@@ -199,7 +199,7 @@ fn a_stream_ends_when_its_oidc_token_expires_and_resumes_with_the_next() {
         "[oidc]\nissuer = 'http://localhost'\njwks_uri = '{url}'\naudience = 'gw'\n[[oidc.callers]]\n\
          claims = {{ sub = 'shop' }}\nkey = 'client.key'\nnamespaces = ['default']\naccess = 'read'"
     );
-    fs::write(network.path("sso.toml"), config).unwrap();
+    network.write("sso.toml", config);
     let mut command = network.plain(&["gateway", "--config", "sso.toml"]);
     command.envs(surroundings(network.dir()));
     let gateway = Gateway::spawn(command, &network.path("gateway"));

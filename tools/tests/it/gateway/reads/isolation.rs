@@ -1,7 +1,5 @@
 //! A token sees nothing of a namespace that it was not given. All such data here contains the word `secret`.
 
-use std::fs;
-
 use serde_json::{Value, json};
 
 use super::{Api, RAW, apply, fill, populated, put, routes};
@@ -10,11 +8,10 @@ use crate::run::text;
 #[test]
 fn a_token_reads_only_its_namespaces() {
     let (network, gateway, paid) = populated();
-    fs::write(
-        network.path("rules.toml"),
+    network.write(
+        "rules.toml",
         "[rule.secret]\nprefix = 'no'\ncheck = 'false'\nmessage = 'secret'",
-    )
-    .unwrap();
+    );
     for line in [
         "namespace add secret --writers everyone",
         "namespace add secret-cash --policy assets --writers everyone",

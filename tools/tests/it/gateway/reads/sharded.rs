@@ -1,11 +1,11 @@
 //! Reads of a sharded namespace.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use serde_json::json;
 
 use super::{Api, RAW, apply, put, start};
+use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::text;
 
@@ -36,11 +36,7 @@ fn sharded_keys_are_read_by_their_plain_names() {
         let query = format!("namespace=default&shard={shard}&from={}", text(&written["height"]));
         assert_eq!(api.watch(&query, "").next().unwrap().1["id"], id);
         if shards.insert(shard) {
-            fs::write(
-                network.path("proof"),
-                gateway.get(&format!("/v1/proof/default/{key}")).body,
-            )
-            .unwrap();
+            network.write("proof", gateway.get(&format!("/v1/proof/default/{key}")).body);
             network.ok("proof verify proof --genesis .");
         }
         keys.push(key);
@@ -51,13 +47,7 @@ fn sharded_keys_are_read_by_their_plain_names() {
             let page = api.ok(&format!(
                 "/v1/state/default?prefix=city/&limit=2&reverse={reverse}{cursor}"
             ));
-            listed.extend(
-                page["entries"]
-                    .as_array()
-                    .unwrap()
-                    .iter()
-                    .map(|entry| text(&entry["key"])),
-            );
+            listed.extend(page["entries"].column("key"));
             after = page["next"].as_str().map(|next| format!("&after={next}"));
         }
         assert_eq!(listed, keys);

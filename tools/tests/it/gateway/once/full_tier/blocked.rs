@@ -5,6 +5,7 @@ use quipu_ledger::shard::{Bucket, Ring};
 
 use super::*;
 use crate::gateway::two_shards;
+use crate::run::Rows as _;
 use crate::run::network::create_ledger;
 use crate::run::words;
 
@@ -25,7 +26,7 @@ fn keys(network: &Network) -> [String; 2] {
 
 /// Prepares an intent that puts `key` on the second shard, and that `home` decides.
 fn lock(network: &Network, key: &str, home: &str) {
-    fs::write(network.path("leg"), puts(&[key]).1["operations"].to_string()).unwrap();
+    network.write("leg", puts(&[key]).1["operations"].to_string());
     let new = format!("new holder --home {home} --leg shard2 client leg");
     for line in [new.as_str(), "sign holder", "send holder --until prepared"] {
         network.ok(&format!("intent {line} --network shard2"));
@@ -86,11 +87,7 @@ fn writes_that_wait_for_a_moving_bucket_happen_once() {
     let mover = Process::spawn(mover, &network.path("mover.log"));
     mover.wait_until("the bucket is frozen", || {
         let listed = network.ok("shard list");
-        listed["shards"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .any(|shard| shard["frozen"] == "64")
+        listed["shards"].rows().iter().any(|shard| shard["frozen"] == "64")
     });
     kill_and_repeat(&network, &keys, || home.resume());
     assert!(mover.wait_for_exit().success());
