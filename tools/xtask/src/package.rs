@@ -23,13 +23,14 @@ const TEST_INSTALL: &str = include_str!("package/test_install.sh");
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 const COMPOSE: &str = "node/packaging/docker/compose.yaml";
 /// The systemd units in `node/packaging`.
-const UNITS: [&str; 6] = [
+const UNITS: [&str; 7] = [
     "quipu-node.service",
     "quipu-archive-peer.service",
     "quipu-mirror.service",
     "quipu-witness.service",
     "quipu-feeder.service",
     "quipu-gateway.service",
+    "quipu-relay.service",
 ];
 
 /// `cargo xtask package`.

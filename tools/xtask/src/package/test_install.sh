@@ -114,11 +114,17 @@ printf '%s\r\n' 'PUT /v1/state/default/greeting HTTP/1.1' 'Host: gateway' "Autho
     'Content-Type: application/octet-stream' 'Content-Length: 4' 'Connection: close' '' hi >request
 wait_for bash -c "exec 3<>/dev/tcp/$host/7300 && cat request >&3 && grep 'status.:.applied' <&3"
 
+install -o quipu-relay -m 0600 genesis.toml /var/lib/quipu-relay/
+install -o quipu-relay -m 0600 client.key /var/lib/quipu-relay/member.key
+start_unit relay "QUIPU_RELAY_OPTIONS=--metrics $host:7900"
+printf '%s\r\n' 'GET /metrics HTTP/1.1' 'Host: relay' 'Connection: close' '' >request
+wait_for bash -c "exec 3<>/dev/tcp/$host/7900 && cat request >&3 && grep -x 'quipu_relay_ledgers 1' <&3"
+
 for process in $nodes; do
     kill "$process"
     wait "$process"
 done
-say "a node of the package took a transaction, an archive peer and a mirror stored it, a witness cosigned, a gateway signed, and all ended when told to"
+say "a node of the package took a transaction, an archive peer and a mirror stored it, a witness cosigned, a gateway signed, a relayer ran, and all ended when told to"
 
 # Run the compose file's commands without Docker, in a folder instead of a volume.
 mkdir trial
