@@ -327,3 +327,21 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, witness: regulator, severity: critical}
             exp_annotations: {summary: the witness regulator and the node of a have different histories}
+  # Relayer a has lost two ledgers, while b sees only a short outage. Relayer c has exited.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_relay_unreachable_ledgers{instance="a"}', values: "0 2x9"}
+      - {series: 'quipu_relay_unreachable_ledgers{instance="b"}', values: "0x5 1 1 1 0"}
+      - {series: 'up{instance="a", job="quipu-relay"}', values: "1x10"}
+      - {series: 'up{instance="c", job="quipu-relay"}', values: "1 0x9"}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: QuipuRelayDown
+        exp_alerts:
+          - exp_labels: {instance: c, job: quipu-relay, severity: warning}
+            exp_annotations: {summary: the relayer c is unreachable}
+      - eval_time: 8m
+        alertname: QuipuRelayMissesLedgers
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations: {summary: the relayer a cannot read 2 ledger(s)}

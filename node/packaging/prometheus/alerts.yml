@@ -176,3 +176,13 @@ groups:
         expr: quipu_feeder_fork == 1
         labels: {severity: critical}
         annotations: {summary: "the witness {{ $labels.witness }} and the node of {{ $labels.instance }} have different histories"}
+      - alert: QuipuRelayDown
+        expr: up{job="quipu-relay"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "the relayer {{ $labels.instance }} is unreachable"}
+      - alert: QuipuRelayMissesLedgers
+        expr: quipu_relay_unreachable_ledgers > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "the relayer {{ $labels.instance }} cannot read {{ $value }} ledger(s)"}

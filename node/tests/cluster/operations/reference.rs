@@ -187,7 +187,7 @@ fn metrics() -> String {
     for metric in witness::CATALOGUE {
         writeln!(page, "| `{}` | {}. |", metric.name, metric.help).unwrap();
     }
-    page
+    page + "\nAn [SQL mirror](mirror.md#metrics) and a [relayer](intents.md#run-a-relayer) also serve metrics.\n"
 }
 
 #[test]
@@ -231,11 +231,12 @@ fn whatever_metric_is_looked_at_exists() {
     let names = CATALOGUE.iter().map(|metric| metric.name);
     let names = names.chain(PEER_CATALOGUE.iter().map(|metric| metric.name));
     let names = names.chain(witness::CATALOGUE.iter().map(|metric| metric.name));
-    // The mirror and the feeder are not part of this crate. Their own tests read these metrics.
+    // The mirror, the feeder and the relayer are not part of this crate. Their own tests read these metrics.
     let names = names.chain([
         "quipu_mirror_lag_seconds",
         "quipu_feeder_lag_seconds",
         "quipu_feeder_fork",
+        "quipu_relay_unreachable_ledgers",
     ]);
     let known: BTreeSet<String> = names.map(str::to_owned).collect();
     for file in [

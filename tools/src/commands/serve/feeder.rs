@@ -1,6 +1,6 @@
 //! `witness feed`: chooses the node, runs a feeder for each witness, and reports their states.
 
-mod metrics;
+pub(super) mod metrics;
 
 use std::fmt::Display;
 use std::net::SocketAddr;

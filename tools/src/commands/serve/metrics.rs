@@ -18,3 +18,23 @@ pub(super) fn serve_metrics(
             .hint("choose another address with --metrics")
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use quipu_node::server::metrics::Metric;
+
+    use crate::commands::serve::{feeder, mirror, relay};
+
+    fn assert_listed<T>(table: &[Metric<T>], page: &str) {
+        for Metric { name, .. } in table {
+            assert!(page.contains(&format!("`{name}`")), "the manual lacks {name}");
+        }
+    }
+
+    #[test]
+    fn the_manual_lists_every_metric() {
+        assert_listed(feeder::metrics::METRICS, include_str!("../../../../docs/witnesses.md"));
+        assert_listed(mirror::metrics::METRICS, include_str!("../../../../docs/mirror.md"));
+        assert_listed(relay::metrics::METRICS, include_str!("../../../../docs/intents.md"));
+    }
+}

@@ -1,6 +1,6 @@
 //! `quipu mirror`: copies the chain into PostgreSQL or SQLite.
 
-mod metrics;
+pub(super) mod metrics;
 mod report;
 
 use std::ffi::OsString;

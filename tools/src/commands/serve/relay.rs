@@ -1,6 +1,6 @@
 //! `relay`: finishes the intents that their clients have left in doubt, and keeps links up to date.
 
-mod metrics;
+pub(super) mod metrics;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

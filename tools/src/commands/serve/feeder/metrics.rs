@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use quipu_client::witness::{FeedError, Feeder};
 use quipu_node::server::metrics::{Metric, metric, render_each};
 
-const METRICS: &[Metric<WitnessGauges>] = &[
+pub(crate) const METRICS: &[Metric<WitnessGauges>] = &[
     metric(
         "quipu_feeder_witness_height",
         "Height that the witness reported last",
@@ -35,7 +35,7 @@ const METRICS: &[Metric<WitnessGauges>] = &[
 
 /// What the feeder knows about one witness.
 #[derive(Clone)]
-pub(super) struct WitnessGauges {
+pub(crate) struct WitnessGauges {
     pub(super) name: String,
     height: u64,
     lag: u64,

@@ -6,7 +6,7 @@ use std::time::Instant;
 use quipu_mirror::{LedgerStatus, Mirror};
 use quipu_node::server::metrics::{Metric, metric, render_each};
 
-const METRICS: &[Metric<LedgerStatus>] = &[
+pub(crate) const METRICS: &[Metric<LedgerStatus>] = &[
     metric("quipu_mirror_height", "Last block in the database", |it| {
         it.height().get().into()
     }),

@@ -4,7 +4,7 @@ use quipu_client::linked::{RelayEvent, RelayPass};
 use quipu_ledger::intent::Decision;
 use quipu_node::server::metrics::{Metric, metric};
 
-pub(super) const METRICS: &[Metric<RelayStats>] = &[
+pub(crate) const METRICS: &[Metric<RelayStats>] = &[
     metric("quipu_relay_ledgers", "Ledgers that the relayer knows", |it| {
         it.ledgers.into()
     }),
@@ -32,7 +32,7 @@ pub(super) const METRICS: &[Metric<RelayStats>] = &[
 ];
 
 #[derive(Default)]
-pub(super) struct RelayStats {
+pub(crate) struct RelayStats {
     ledgers: usize,
     unreachable: usize,
     in_doubt: usize,
