@@ -1,6 +1,6 @@
 apiVersion: v2
 name: quipu
-description: One organisation's nodes of a Quipu ledger, with an optional gateway, SQL mirror and witness
+description: One organisation's nodes of a Quipu ledger, with an optional gateway, SQL mirror, witness and relayer
 type: application
 version: 0.1.0
 appVersion: "0.1.0"

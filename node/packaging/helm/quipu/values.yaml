@@ -29,7 +29,7 @@ podSecurityContext:
   seccompProfile:
     type: RuntimeDefault
 
-# Each of node, gateway, mirror and witness also takes these settings, in the form that Kubernetes defines:
+# Each of node, gateway, mirror, witness and relay also takes these settings, in the form that Kubernetes defines:
 #   resources, env, nodeSelector, tolerations, affinity, topologySpreadConstraints, priorityClassName,
 #   serviceAccountName, podLabels, podAnnotations, extraArgs, extraVolumes, extraVolumeMounts
 # Each `service` also takes annotations, loadBalancerClass, loadBalancerSourceRanges and externalTrafficPolicy.
@@ -113,7 +113,18 @@ witness:
   resources:
     requests: {cpu: 100m, memory: 128Mi}
 
-# Scrapes the nodes, the mirror and the witness. It needs the Prometheus Operator.
+# Finishes the intents that clients have left in doubt, on this ledger and on those that its links lead to.
+relay:
+  enabled: false
+  # Several relayers can run at once.
+  replicas: 1
+  # The Secret with the entry member.key. Its entries appear in /etc/quipu/keys.
+  # If a linked ledger needs another key, add that to it, and pass --ledger-key in extraArgs.
+  keySecret: ""
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
+# Scrapes the nodes, the mirror, the witness and the relayer. It needs the Prometheus Operator.
 serviceMonitor:
   enabled: false
   interval: 15s

@@ -26,7 +26,11 @@ fn the_chart_passes_helm_lint_and_refuses_invalid_values() {
     let dir = tempfile::tempdir().unwrap();
     write_kubeconfig(dir.path(), reserve_address());
     let helm = |line: &str| said(tool(dir.path(), "helm").current_dir(chart()).args(line.split(' ')));
-    for values in ["values.yaml", "ci/all-values.yaml", "ci/exposed-values.yaml"] {
+    for values in [
+        "values.yaml",
+        "ci/all-values.yaml --set=relay.enabled=true",
+        "ci/exposed-values.yaml",
+    ] {
         helm(&format!("lint --strict . -f {values}")).expect(0);
     }
     let (metadata, version) = (helm("show chart .").out, env!("CARGO_PKG_VERSION"));
@@ -48,6 +52,7 @@ fn the_chart_passes_helm_lint_and_refuses_invalid_values() {
             "/mirror/database",
         ),
         ("--set-json=witness.feeders=[]", "/witness/feeders"),
+        ("--set=relay.enabled=true,relay.keySecret=", "/relay/keySecret"),
         ("--name-template=acme.example", "the release name must"),
     ] {
         let refusal = helm(&format!("template . -f ci/all-values.yaml {option}"))
@@ -118,6 +123,7 @@ fn the_pods_form_a_network_that_survives_a_rolling_restart() {
     release.check_services();
     release.replace_a_lost_volume();
     release.update_gateway_tokens();
+    release.add_a_relayer();
     release.run_each_pod_alone();
 }
 
@@ -427,6 +433,22 @@ impl Release {
         self.pod(GATEWAY).project(&objects);
         wait_until("the grant is withdrawn", || {
             self.shell.exec(&read).out.contains("forbidden")
+        });
+    }
+
+    fn add_a_relayer(&mut self) {
+        self.api.helm("upgrade quipu --reuse-values --set=relay.enabled=true");
+        // Pods are listed by kind and name, so the relayer's comes last.
+        let manifest = self.api.desired_pods().pop().unwrap();
+        self.api.create(std::slice::from_ref(&manifest)).expect(0);
+        let mut pod = Pod::new(self.api.dir(), manifest, format!("{}0", self.pods.last().unwrap().ip));
+        pod.recreate(&self.mountable());
+        pod.wait_for(READY);
+        self.pods.push(pod);
+        self.publish_services(true);
+        wait_until("the relayer has searched the ledger", || {
+            let page = self.sh("curl -fsS quipu-relay-pods:7500/metrics");
+            page.contains("quipu_relay_ledgers 1\n") && page.contains("quipu_relay_unreachable_ledgers 0\n")
         });
     }
 

@@ -36,6 +36,9 @@ witness:
   extraArgs: [--passphrase-file=/etc/passphrase/password]
   extraVolumes: [{name: passphrase, secret: {secretName: database}}]
   extraVolumeMounts: [{name: passphrase, mountPath: /etc/passphrase, readOnly: true}]
+# The tests enable the relayer in an upgrade.
+relay:
+  keySecret: member
 serviceMonitor:
   enabled: true
   labels: {release: prometheus}
