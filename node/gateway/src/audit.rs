@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use quipu_ledger::intent::SignedIntent;
 use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_node::api::http::shared::Problem;
+use quipu_node::server::Problem;
 
 pub(crate) fn transaction(caller: &str, transaction: &SignedTransaction) {
     let body = transaction.body();

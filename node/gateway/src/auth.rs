@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::{HeaderMap, StatusCode, header};
 use parking_lot::Mutex;
-use quipu_node::api::http::shared::{Problem, ProblemType};
+use quipu_node::server::{Problem, ProblemType};
 
 use self::oidc::OidcVerifier;
 use self::rate_limit::CallerLimits;

@@ -6,7 +6,7 @@ use axum::extract::State;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quipu_ledger::system::system_namespace;
-use quipu_node::api::http::shared::Problem;
+use quipu_node::server::Problem;
 use tokio::sync::Mutex;
 
 use crate::reply::unavailable;

@@ -15,7 +15,8 @@ use quipu_client::linked::LinkedError;
 use quipu_client::private::{Identity, PrivateError, PrivateNamespace, Vault};
 use quipu_client::protocol::Rejection;
 use quipu_ledger::operation::Namespace;
-use quipu_node::api::http::shared::{NOT_FOUND, Params, Problem, ProblemType};
+use quipu_node::api::http::Params;
+use quipu_node::server::{NOT_FOUND, Problem, ProblemType};
 use tokio::sync::Semaphore;
 use utoipa::IntoParams;
 

@@ -8,7 +8,7 @@ use quipu_client::rules::{RuleRefusal, RulesError};
 use quipu_client::{ClientError, ReadError, WriteError};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Reason;
-use quipu_node::api::http::shared::{Digest, Number, Problem, ProblemType, TOO_LARGE};
+use quipu_node::server::{Digest, Number, Problem, ProblemType, TOO_LARGE};
 use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Policy;
-use quipu_node::api::http::shared::Problem;
+use quipu_node::server::Problem;
 
 use crate::auth::Caller;
 use crate::config::Access;

@@ -9,7 +9,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use quipu_node::api::http::shared::{Listener, MemoryReservation, Problem};
+use quipu_node::server::{Listener, MemoryReservation, Problem};
 use tokio::sync::{OnceCell, Semaphore, watch};
 
 use crate::auth::{Authenticator, Caller};

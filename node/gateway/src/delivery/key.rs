@@ -5,7 +5,7 @@
 use axum::http::HeaderMap;
 use quipu_ledger::codec;
 use quipu_ledger::policy::Name;
-use quipu_node::api::http::shared::Problem;
+use quipu_node::server::Problem;
 
 use super::record::Fingerprint;
 

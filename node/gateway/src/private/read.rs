@@ -7,8 +7,9 @@ use axum::http::Uri;
 use axum::response::Response;
 use quipu_client::private::PrivateValue;
 use quipu_client::protocol::Entry;
-use quipu_node::api::http::shared::{MemoryReservation, Params, Problem};
+use quipu_node::api::http::Params;
 use quipu_node::api::http::view::EntryView;
+use quipu_node::server::{MemoryReservation, Problem};
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -10,7 +10,8 @@ use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
 use quipu_ledger::operation::Namespace;
-use quipu_node::api::http::shared::{Params, Problem};
+use quipu_node::api::http::Params;
+use quipu_node::server::Problem;
 use tokio::time::{sleep, timeout};
 
 use super::nodes::{OpenStream, RETRY_PAUSE};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use quipu_crypto::id::NetworkId;
-use quipu_node::api::http::shared::{MemoryReservation, Problem};
+use quipu_node::server::{MemoryReservation, Problem};
 use reqwest::Client;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};

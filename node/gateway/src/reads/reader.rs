@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use quipu_client::linked::Shards;
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::operation::Namespace;
-use quipu_node::api::http::shared::{MemoryReservation, Problem};
+use quipu_node::server::{MemoryReservation, Problem};
 use tokio::time::timeout;
 
 use super::nodes::{Answer, Nodes, unavailable};

@@ -2,7 +2,7 @@
 
 use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use percent_encoding::percent_decode_str;
-use quipu_node::api::http::shared::Problem;
+use quipu_node::server::Problem;
 
 const LAST_EVENT_ID: &str = "last-event-id";
 

@@ -12,7 +12,7 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::receipt::Receipt;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_node::api::http::operations_json;
-use quipu_node::api::http::shared::Problem;
+use quipu_node::server::Problem;
 use serde_json::Value;
 
 use super::nodes::unavailable;
