@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::net::IpAddr;
 
+use quipu_genesis::syntax::TextPosition;
 use quipu_ledger::operation::Namespace;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
@@ -251,17 +252,17 @@ fn ensure(condition: bool, reason: impl Into<String>) -> Result<(), String> {
 
 /// Describes an error by its line number. Serde quotes a misplaced string or an unknown choice, so that is cut out.
 fn describe_without_values(error: &toml::de::Error, text: &str) -> String {
-    let before = error.span().and_then(|span| text.get(..span.start));
-    let line = before.unwrap_or_default().split('\n').count();
+    let position = TextPosition::of_error(text, error);
     let message = error.message().replace(char::is_control, " ");
     let variant = message.strip_prefix("unknown variant `");
-    if let Some((_, choices)) = variant.and_then(|rest| rest.rsplit_once("`, expected ")) {
-        return format!("line {line}: expected {choices}");
-    }
-    match (message.split_once(" \""), message.rsplit_once('"')) {
-        (Some((start, _)), Some((_, end))) => format!("line {line}: {start}{end}"),
-        _ => format!("line {line}: {message}"),
-    }
+    let choices = variant.and_then(|rest| rest.rsplit_once("`, expected "));
+    let mut message = match (choices, message.split_once(" \""), message.rsplit_once('"')) {
+        (Some((_, choices)), ..) => format!("expected {choices}"),
+        (None, Some((start, _)), Some((_, end))) => format!("{start}{end}"),
+        _ => message.clone(),
+    };
+    message.extend(position.probable_cause().map(|cause| format!("; {cause}")));
+    format!("line {}: {message}", position.line)
 }
 
 #[cfg(test)]

@@ -64,6 +64,7 @@ fn mistakes_are_located_and_a_pasted_token_is_not_repeated() {
         ("claims =", "rate = 1\nclaims =", "unknown field `rate`"),
         ("= 500", "= 'SECRET'", "invalid type: string, expected u32"),
         ("= 500", "= SECRET", "line 15"),
+        ("= 500", "= “SECRET”", "typographic quotes"),
         ("access = \"read\"", "", "missing field `access`"),
         ("\"read\"", "'SECRET'", "expected `read` or `write`"),
         ("\"billing\"", "'a b'", "a token's name"),
