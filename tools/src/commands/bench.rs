@@ -580,7 +580,7 @@ fn read_saved_report(path: &Path) -> Result<Value, CliError> {
 }
 
 fn current_membership(session: &Session) -> Result<Membership, CliError> {
-    let timeout = session.timeout.unwrap_or(READ_TIMEOUT);
+    let timeout = session.read_timeout();
     with_own_client(session, async |client| {
         Ok(FetchedMembership::read(client, timeout).await?.membership)
     })

@@ -101,8 +101,7 @@ pub(crate) async fn request_receipt(
         ResponseBody::Proof { receipt } => Ok(receipt.into_vec()),
         ResponseBody::NotFound { height } => {
             let text = format!("{subject} is not in any block up to {height}");
-            Err(CliError::new(ExitKind::NotFound, "not_found", text)
-                .hint("`quipu tx show` shows whether it can still be executed"))
+            Err(CliError::not_found(text).hint("`quipu tx show` shows whether it can still be executed"))
         }
         other => Err(unexpected_response(&other)),
     }

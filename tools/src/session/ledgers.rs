@@ -221,7 +221,7 @@ pub(crate) async fn find_ledger(ledgers: &Ledgers, name: &str) -> Result<Ledger,
     match named().as_slice() {
         [ledger] => Ok(ledger.clone()),
         [] => Err(
-            CliError::new(ExitKind::NotFound, "not_found", format!("there is no ledger '{name}'")).hint(format!(
+            CliError::not_found(format!("there is no ledger '{name}'")).hint(format!(
                 "these are known: {}; add another with --ledger",
                 names.join(", ")
             )),
@@ -239,7 +239,7 @@ impl From<RulesError> for CliError {
             RulesError::OtherShard(..) => {
                 Self::new(ExitKind::Rejected, "read_on_other_shard", error).detail(Some(Detail::UndeclaredRead))
             }
-            RulesError::UnknownTransaction(_) => Self::new(ExitKind::NotFound, "not_found", error),
+            RulesError::UnknownTransaction(_) => Self::not_found(error),
             RulesError::HistoryUnavailable(_) => Self::new(ExitKind::Unavailable, "not_known_here", error),
             _ => Self::general("rules", error),
         }

@@ -102,8 +102,7 @@ impl Verify {
 
     fn invalid_evidence(&self, reason: &str) -> CliError {
         let message = format!("{}: {reason}", self.offline.name());
-        CliError::new(ExitKind::Verification, "false_evidence", message)
-            .hint("do not treat this file as evidence against any node")
+        CliError::verification("false_evidence", message).hint("do not treat this file as evidence against any node")
     }
 }
 

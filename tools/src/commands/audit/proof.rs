@@ -24,13 +24,13 @@ use serde_json::{Value, json};
 
 use self::balance::{BALANCE_PROOF_VERSION, MAX_BALANCE_PROOF_BYTES};
 use crate::args::ReadArgs;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{bytes_json, read_block_ref, read_duration, with_fields};
 use crate::rpc::certification;
 use crate::rpc::certification::{ProofResult, VerifyPolicyArgs, verification_error};
 use crate::session::offline::OfflineArgs;
-use crate::session::{READ_TIMEOUT, Session, unexpected_response};
+use crate::session::{Session, unexpected_response};
 
 /// Verify state proofs, which prove a key's value or its absence to third parties.
 #[derive(Debug, Subcommand)]
@@ -116,7 +116,7 @@ impl Verify {
         }
         let proof = StateProof::decode(bytes).map_err(|error| {
             let text = format!("{source}: not a state proof: {error}");
-            CliError::new(ExitKind::Verification, "false_proof", text)
+            CliError::verification("false_proof", text)
                 .hint("do not rely on it; get it again with `quipu get --proof --out`")
         })?;
         let proven = proof
@@ -129,7 +129,7 @@ impl Verify {
                 "{source}: the proof is only about network {network}, and another ledger in the directory may have \
                  keys that it lacks"
             );
-            return Err(CliError::new(ExitKind::Verification, "one_ledger", text)
+            return Err(CliError::verification("one_ledger", text)
                 .hint("if the namespace is not sharded, pass the genesis file of that ledger with --genesis"));
         }
         Ok((state_json(&proven), state_text(&proven)))
@@ -196,7 +196,7 @@ impl ProofArgs {
             consistency,
         };
         let subject = at.map_or_else(|| "the state".to_owned(), |at| format!("block {at}"));
-        let timeout = session.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = session.read_timeout();
         let fetch = async |timeout| match certification::request_certified(session, request.clone(), timeout, &subject)
             .await?
         {
@@ -238,7 +238,7 @@ impl ProofArgs {
 /// The error for a read at a height that has not been executed yet.
 pub(crate) fn not_executed_error(subject: &str, last: Height) -> CliError {
     let text = format!("{subject} is not executed yet; the last executed block is {last}");
-    CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu block show` shows the last executed height")
+    CliError::not_found(text).hint("`quipu block show` shows the last executed height")
 }
 
 impl ProvenRead {

@@ -23,7 +23,7 @@ pub(crate) use self::copy::{open_error, read_error};
 use self::node::NodeSource;
 use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::session::archive::ArchiveAccess;
 use crate::session::read_genesis;
@@ -94,8 +94,7 @@ pub(crate) fn check_network(
     match genesis.map(|genesis| genesis.header().network) {
         Some(given) if given != network => {
             let text = format!("{source} belongs to network {network}, but the genesis file defines {given}");
-            Err(CliError::new(ExitKind::Verification, "wrong_network", text)
-                .hint("give the genesis file of the source's network"))
+            Err(CliError::verification("wrong_network", text).hint("give the genesis file of the source's network"))
         }
         _ => Ok(()),
     }
@@ -178,18 +177,15 @@ fn archive_blocks(archive: &Archive, from: Height, last: Height) -> Result<Block
     };
     // The caller may be writing another archive, so say which one failed.
     let name = archive.to_string();
-    let in_source = move |error: ArchiveError| {
-        let error = CliError::from(error);
-        let message = format!("cannot read the source {name}: {}", error.message);
-        CliError { message, ..error }
-    };
+    let in_source =
+        move |error: ArchiveError| CliError::from(error).context(format_args!("cannot read the source {name}"));
     Ok(Box::new(std::iter::from_fn(move || {
         next().map_err(&in_source).transpose()
     })))
 }
 
 fn damaged(error: impl fmt::Display) -> CliError {
-    CliError::new(ExitKind::Verification, "damaged", error).hint("`quipu verify` lists all problems in the source")
+    CliError::verification("damaged", error).hint("`quipu verify` lists all problems in the source")
 }
 
 /// The error for a source that has pruned a block, or has not fetched it yet.

@@ -31,7 +31,7 @@ use super::sharded_source::{linked_hint, require_one_ledger, shard_line};
 use super::witness::Witnessed;
 use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::error::{CliError, ENVIRONMENT_HINT, ExitKind};
+use crate::error::{CliError, ENVIRONMENT_HINT};
 use crate::output::Output;
 use crate::output::format::{read_block_ref, to_json, with_fields};
 use crate::output::progress::Progress;
@@ -211,10 +211,8 @@ impl Verify {
         output.data(&json, text)?;
         self.check.check_report(&audit.report)?;
         for (name, _, audit) in &linked {
-            self.check.check_report(&audit.report).map_err(|error| CliError {
-                message: format!("ledger '{name}': {}", error.message),
-                ..error
-            })?;
+            let checked = self.check.check_report(&audit.report);
+            checked.map_err(|error| error.context(format_args!("ledger '{name}'")))?;
         }
         comparison.map_or(Ok(()), |comparison| comparison.check())?;
         intents.map_or(Ok(()), |intents| intents.check())?;
@@ -360,7 +358,7 @@ impl VerifyOptionArgs {
         require_no_findings(report)?;
         if report.partial && !self.partial {
             let text = "the copy lacks blocks that a full verification needs, so it was verified only in part";
-            return Err(CliError::new(ExitKind::Verification, "partial", text)
+            return Err(CliError::verification("partial", text)
                 .hint("verify another node's copy, or accept a partial result with --partial"));
         }
         if report.on_trust > 0 && self.certified {
@@ -368,7 +366,7 @@ impl VerifyOptionArgs {
                 "{} blocks with transactions are not certified: only their proposers have signed them",
                 report.on_trust
             );
-            return Err(CliError::new(ExitKind::Verification, "not_certified", text).hint(
+            return Err(CliError::verification("not_certified", text).hint(
                 "verify a later copy, or compare with another organisation's chain using --against or --expect",
             ));
         }
@@ -455,7 +453,7 @@ impl From<VerifyError> for CliError {
             _ if error.is_upgrade_needed() => return Self::upgrade_needed(error),
             VerifyError::Export(ExportError::Input(_)) => ("file", "verify as a user who may read the export"),
             VerifyError::Export(_) => {
-                return Self::new(ExitKind::Verification, "not_an_export", error)
+                return Self::verification("not_an_export", error)
                     .hint("`quipu export` writes an export; to verify a node, pass its directory");
             }
             VerifyError::NoStore { .. } => ("no_store", "give the directory of a stopped node, or a copy of it"),
@@ -500,7 +498,7 @@ pub(crate) fn require_no_findings(report: &VerifyReport) -> Result<(), CliError>
     };
     let count = report.findings.len();
     let text = format!("verification failed: {count} finding(s); the first: {first}");
-    Err(CliError::new(ExitKind::Verification, "verification_failed", text)
+    Err(CliError::verification("verification_failed", text)
         .hint("do not rely on this copy; get one from another organisation's node and compare"))
 }
 

@@ -52,13 +52,13 @@ pub(crate) fn read_policy(path: &Path) -> Result<WitnessPolicy, CliError> {
         ReadError::File(error) if !matches!(error, FileError::TooLong { .. } | FileError::NotText { .. }) => {
             error.into()
         }
-        invalid => CliError::new(ExitKind::Verification, "witness_policy", invalid),
+        invalid => CliError::verification("witness_policy", invalid),
     })
 }
 
 /// Fails if `policy` is not that of `network`.
 pub(crate) fn require_network(policy: &WitnessPolicy, network: NetworkId) -> Result<(), CliError> {
-    let other = |error| CliError::new(ExitKind::Verification, "witness_policy", error).hint(OTHER_POLICY_HINT);
+    let other = |error| CliError::verification("witness_policy", error).hint(OTHER_POLICY_HINT);
     policy.check_network(network).map_err(other)
 }
 
@@ -117,7 +117,7 @@ impl Witnessed {
                      shows which",
                 )
             } else {
-                CliError::new(ExitKind::Verification, "witness_conflict", text).hint(FORK_HINT)
+                CliError::verification("witness_conflict", text).hint(FORK_HINT)
             });
         };
         for conflict in conflicts {
@@ -189,6 +189,6 @@ impl fmt::Display for Witnessed {
 }
 
 fn not_witnessed(reason: impl fmt::Display) -> CliError {
-    CliError::new(ExitKind::Verification, "not_witnessed", reason)
+    CliError::verification("not_witnessed", reason)
         .hint("do not rely on it; `quipu receipt get --witnesses` and `quipu witness get` collect cosignatures")
 }

@@ -15,7 +15,7 @@ use super::Workload;
 use super::keys::BenchRng;
 use super::preload::apply_batches;
 use super::presign::BenchPlan;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 
 /// The initial balance of each account.
 const INITIAL_BALANCE: u64 = 1_000_000;
@@ -125,7 +125,7 @@ pub(super) async fn check_total_balance(client: &Client, plan: &BenchPlan, timeo
              or applied twice",
         plan.space.count
     );
-    Err(CliError::new(ExitKind::Verification, "not_conserved", text))
+    Err(CliError::verification("not_conserved", text))
 }
 
 fn value(balance: u64, filler: &[u8]) -> Vec<u8> {

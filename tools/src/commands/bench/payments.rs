@@ -22,7 +22,7 @@ use super::MAX_OPERATIONS;
 use super::keys::{BenchRng, KeySpace};
 use super::preload::apply_batches;
 use super::presign::BenchPlan;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 
 /// The default percentage of payments that involve the hot account.
 pub(super) const DEFAULT_HOT_PERCENT: u32 = 50;
@@ -284,7 +284,7 @@ impl BenchAsset {
 
     fn compare(&self, balances: &HashMap<Vec<u8>, Balance>, paid: Option<&NetAmounts>) -> Result<(), CliError> {
         let (name, decimals) = (&self.name, self.definition.decimals);
-        let wrong = |text: String| CliError::new(ExitKind::Verification, "not_conserved", text);
+        let wrong = |text: String| CliError::verification("not_conserved", text);
         let parts = balances.values().flat_map(|balance| [balance.available, balance.held]);
         let sum = parts.fold(0, i128::saturating_add);
         if sum != 0 {

@@ -18,7 +18,7 @@ use serde_json::json;
 
 use crate::args::{GlobalArgs, ReadArgs};
 use crate::commands::audit::proof::{ProofArgs, ProvenRead};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{bytes_json, read_bytes, to_json, with_fields};
 use crate::rpc::locks::LockHolder;
@@ -96,7 +96,7 @@ impl Get {
                     json!({"namespace": namespace.as_str(), "key": bytes_json(key), "value": null, "version": null});
                 output.data(&complete(json), "")?;
             }
-            return Err(CliError::new(ExitKind::NotFound, "not_found", text)
+            return Err(CliError::not_found(text)
                 .hint("`quipu scan` lists the keys; `quipu history` shows whether this one was deleted")
                 .detail(is_in_doubt.then_some(Detail::Locked)));
         };
@@ -183,8 +183,7 @@ pub(super) async fn read_on_shard(
     shards.get(key, at, consistency).await.map_err(|error| match error {
         LinkedError::Read(name, ReadError::Unavailable(cause)) if cause.is_wrong_shard() => {
             let text = format!("{name} has the key's bucket now, but did not have it at its height {height}");
-            CliError::new(ExitKind::NotFound, "not_found", text)
-                .hint("`quipu history` shows the versions of a key on all shards")
+            CliError::not_found(text).hint("`quipu history` shows the versions of a key on all shards")
         }
         error => read_error(error, at),
     })
@@ -201,5 +200,5 @@ fn read_error(error: impl Into<CliError>, at: Option<Height>) -> CliError {
 /// Converts the node's rejection of an `--at` height that it has not executed into a "not found" error.
 pub(super) fn future_height_error(failure: &CliError) -> CliError {
     let message = failure.message.replace("the request is not valid: ", "");
-    CliError::new(ExitKind::NotFound, "not_found", message).hint("`quipu block show` shows the last executed height")
+    CliError::not_found(message).hint("`quipu block show` shows the last executed height")
 }

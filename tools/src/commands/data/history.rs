@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, ReadArgs};
 use crate::commands::data::scan::read_options;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::format::{read_bytes, read_version, with_fields};
 use crate::output::{Output, describe};
 use crate::rpc::origin::TransactionOrigin;
@@ -74,7 +74,7 @@ impl History {
                 let until = self.at.map(|at| format!(" up to height {at}")).unwrap_or_default();
                 let key = escape_inline(self.key.as_bytes());
                 let text = format!("key '{key}' was never written in namespace '{namespace}'{until}");
-                return Err(CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu scan` lists the keys"));
+                return Err(CliError::not_found(text).hint("`quipu scan` lists the keys"));
             }
             Ok(page)
         })?;
@@ -100,7 +100,7 @@ impl History {
     /// Reads a page of the versions that one ledger has under the key `stored`.
     async fn list(&self, session: &Session, stored: &[u8]) -> Result<Listing<VersionEntry, Version>, CliError> {
         let options = read_options(&self.reading, self.after, self.at, self.limit);
-        let (namespace, timeout) = (&self.reading.namespace, session.timeout.unwrap_or(READ_TIMEOUT));
+        let (namespace, timeout) = (&self.reading.namespace, session.read_timeout());
         Ok(session.client.history(namespace, stored, &options, timeout).await?)
     }
 
@@ -113,7 +113,7 @@ impl History {
         listing: Listing<VersionEntry, Version>,
         shard: Option<&str>,
     ) -> Result<Page, CliError> {
-        let (namespace, timeout) = (&self.reading.namespace, session.timeout.unwrap_or(READ_TIMEOUT));
+        let (namespace, timeout) = (&self.reading.namespace, session.read_timeout());
         let holds_owners = match describe::owned_base(namespace) {
             Some(base) if !output.is_json() && !listing.items.is_empty() => {
                 session.client.policy(&base, timeout).await? == Some(Policy::Owned)

@@ -221,7 +221,7 @@ impl Scan {
         at: Option<Height>,
     ) -> Result<ScanPage, CliError> {
         let options = read_options(&self.reading, after, at, self.limit);
-        let timeout = session.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = session.read_timeout();
         let scan = session.client.scan_range(range, &options, timeout).await;
         let listing = scan.map_err(|error| match error {
             ReadError::Client(ClientError::Protocol { .. }) if range.reverse || range.end.is_some() => {

@@ -14,7 +14,7 @@ use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use serde_json::{Value, json};
 
 use crate::args::GlobalArgs;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::session::keys;
 
@@ -146,7 +146,7 @@ impl Check {
             self.file.display(),
             first_line(&lines)
         );
-        Err(CliError::new(ExitKind::Verification, "incomplete", text))
+        Err(CliError::verification("incomplete", text))
     }
 }
 

@@ -39,10 +39,8 @@ pub(crate) async fn describe(
     output: Output,
 ) -> Result<(Link, Contact), CliError> {
     let (session, name) = (Session::of_ledger(ledger, global), &ledger.name);
-    session.require_state_proofs().map_err(|error| CliError {
-        message: format!("ledger '{name}' cannot be linked: {}", error.message),
-        ..error
-    })?;
+    let provable = session.require_state_proofs();
+    provable.map_err(|error| error.context(format_args!("ledger '{name}' cannot be linked")))?;
     let block = certified_membership(&session, ledger, output).await?;
     let nodes = block
         .membership()
@@ -79,7 +77,7 @@ fn checked_urls(urls: &[String]) -> Result<Vec<String>, CliError> {
 async fn certified_membership(session: &Session, ledger: &Ledger, output: Output) -> Result<Block, CliError> {
     let invalid = |what: &dyn std::fmt::Display| {
         let text = format!("ledger '{}' has not proven its voters: {what}", ledger.name);
-        CliError::new(ExitKind::Verification, "false_proof", text).hint("check that its genesis file is the right one")
+        CliError::verification("false_proof", text).hint("check that its genesis file is the right one")
     };
     let bytes = request_receipt(
         session,

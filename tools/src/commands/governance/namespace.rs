@@ -14,7 +14,7 @@ use crate::commands::governance::reconfigure::{
     Goal, SharedChangeArgs, has_keys, printable, require_policy_name, writers_text,
 };
 use crate::commands::governance::{member, organisation};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
 use crate::output::table::table;
@@ -332,7 +332,7 @@ fn list(global: &GlobalArgs, identity: &IdentityArgs, only: Option<&Name>, outpu
     let json = match only {
         Some(name) if namespaces.is_empty() && removed.is_empty() => {
             let missing = missing_error(name);
-            return Err(CliError::new(ExitKind::NotFound, "not_found", missing.message).hint(missing.hint));
+            return Err(CliError::not_found(missing.message).hint(missing.hint));
         }
         Some(name) => with_fields(json(name), [("height", json!(height.to_string()))]),
         None => json!({

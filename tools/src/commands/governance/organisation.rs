@@ -134,10 +134,7 @@ impl Add {
             .with_reuse(self.reuse)
             .request_change(global, output, async |membership, context| {
                 self.threshold.apply(membership);
-                admit(membership, &file, context).map_err(|failure| CliError {
-                    message: format!("{}: {}", self.file.display(), failure.message),
-                    ..failure
-                })
+                admit(membership, &file, context).map_err(|failure| failure.context(self.file.display()))
             })?;
         let voters = file.nodes.iter().filter(|(_, role)| *role == NodeRole::Voter);
         let voters: Vec<&str> = voters.map(|(node, _)| node.name.as_str()).collect();

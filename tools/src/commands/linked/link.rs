@@ -18,7 +18,7 @@ use crate::args::GlobalArgs;
 use crate::commands::devnet::shards::http_urls;
 use crate::commands::governance::linking::{describe, require_free_name};
 use crate::commands::governance::reconfigure::{ActionArgs, Requested};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
 use crate::session::ledgers::LedgerArgs;
@@ -173,7 +173,7 @@ impl Remove {
             .find(|(network, contact)| contact.name.as_str() == self.name || network.to_string() == self.name);
         let Some((network, _)) = found else {
             let text = format!("there is no link '{name}'");
-            return Err(CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu link list` shows the links"));
+            return Err(CliError::not_found(text).hint("`quipu link list` shows the links"));
         };
         if count_in_doubt(own, *network).await? > 0 {
             let text = format!("intents that '{name}' decides are in doubt");

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{ProofArgs, ProvenRead};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::rpc::certification::verification_error;
 use crate::session::Session;
 
@@ -74,7 +74,7 @@ impl ProofArgs {
         let proven = ProvenBalance::combine(&policy.0, &definition.0, &balance.0).ok_or_else(|| {
             let height = balance.0.height;
             let text = format!("there is no asset {asset} in namespace '{namespace}' at height {height}");
-            CliError::new(ExitKind::NotFound, "not_found", text)
+            CliError::not_found(text)
         })?;
         let proof = BalanceProof {
             version: BALANCE_PROOF_VERSION,
@@ -96,12 +96,8 @@ pub(super) fn verify(
     source: &str,
 ) -> Result<ProvenBalance, CliError> {
     let invalid = |problem: &str| {
-        CliError::new(
-            ExitKind::Verification,
-            "false_proof",
-            format!("{source}: not a proof of a balance: {problem}"),
-        )
-        .hint("do not rely on it; get it again with `quipu asset balance --proof --out`")
+        CliError::verification("false_proof", format!("{source}: not a proof of a balance: {problem}"))
+            .hint("do not rely on it; get it again with `quipu asset balance --proof --out`")
     };
     let proof: BalanceProof =
         codec::decode(bytes, MAX_BALANCE_PROOF_BYTES).map_err(|error| invalid(&error.to_string()))?;

@@ -12,7 +12,7 @@ use quipu_ledger::system::system_key;
 
 use super::{ProofArgs, ProvenRead};
 use crate::args::GlobalArgs;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::rpc::certification::{verification_error, verify_policy};
 use crate::session::Session;
 
@@ -104,6 +104,6 @@ fn rejection(source: &str, error: ShardProofError) -> CliError {
 }
 
 fn invalid(message: &str) -> CliError {
-    CliError::new(ExitKind::Verification, "false_proof", message)
+    CliError::verification("false_proof", message)
         .hint("do not rely on it; get it again with `quipu get --proof --out`")
 }

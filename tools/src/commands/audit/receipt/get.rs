@@ -165,7 +165,7 @@ fn verify(
     let other = verified.transaction.id();
     if other != id {
         let message = format!("the node sent the receipt of transaction {other} instead of {id}");
-        return Err(CliError::new(ExitKind::Verification, "protocol", message).hint("ask another node with --contact"));
+        return Err(CliError::verification("protocol", message).hint("ask another node with --contact"));
     }
     Ok(Ok((verified, bytes)))
 }

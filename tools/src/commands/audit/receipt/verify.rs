@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::{proven_json, proven_text};
 use crate::commands::audit::witness::{Witnessed, cosignatures_of};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::input;
 use crate::output::format::{bytes_json, to_json, with_fields};
 use crate::output::{Output, describe, intents};
@@ -66,7 +66,7 @@ impl Verify {
         let committed = step.as_ref().and_then(|step| committed_intent(step, &proven));
         self.check_requirements(&proven)
             .and_then(|()| self.check_intent(step.as_ref(), committed, &proven))
-            .map_err(|(code, message)| CliError::new(ExitKind::Verification, code, format!("{source}: {message}")))?;
+            .map_err(|(code, message)| CliError::verification(code, format!("{source}: {message}")))?;
         if self.applied && committed.is_none() && step.as_ref().and_then(Step::intent).is_some() {
             output.note("warning: the step was applied, but it does not commit the intent; --committed requires that");
         }
@@ -99,7 +99,7 @@ impl Verify {
         let source = self.offline.name();
         let receipt = Receipt::decode(bytes).map_err(|error| {
             let text = format!("{source}: not a receipt: {error}");
-            CliError::new(ExitKind::Verification, "false_receipt", text)
+            CliError::verification("false_receipt", text)
                 .hint("do not rely on it; get it again with `quipu receipt get`")
         })?;
         receipt
@@ -184,7 +184,7 @@ fn find_hash<'p>(
         None => {
             let (name, id) = (input::name(path), proven.transaction.id());
             let text = format!("{name}: its hash is {hash}, which transaction {id} did not store");
-            Err(CliError::new(ExitKind::Verification, "another_file", text)
+            Err(CliError::verification("another_file", text)
                 .hint("the file was changed, or the receipt is for another file; omit --file to see what it proves"))
         }
     }

@@ -11,7 +11,7 @@ use quipu_ledger::verify::VerifyError;
 
 use super::{ChainSource, FULL_HISTORY_HINT, Origin, SourceBlock, damaged, not_whole};
 use crate::commands::audit::verify::{open_export, with_progress};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 
 impl ChainSource {
@@ -31,8 +31,7 @@ impl ChainSource {
         let replayed = with_progress(output, |progress| transfer::replay(export, genesis, progress));
         let store = replayed.map_err(open_error)?.map_err(|finding| {
             let text = format!("the export {} is not valid: {finding}", file.display());
-            CliError::new(ExitKind::Verification, "verification_failed", text)
-                .hint("`quipu verify` lists all problems in it")
+            CliError::verification("verification_failed", text).hint("`quipu verify` lists all problems in it")
         })?;
         Ok(Self::of_store(file, store))
     }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::source::ChainLocation;
 use super::{finding_json, with_progress};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::time_text;
 use crate::rpc::queried_node::RemoteAccess;
@@ -164,13 +164,13 @@ impl ComparisonReport {
             }
         };
         let text = format!("comparing with {} failed: {finding}", self.name);
-        Err(CliError::new(ExitKind::Verification, "verification_failed", text).hint(hint))
+        Err(CliError::verification("verification_failed", text).hint(hint))
     }
 
     /// Equivocation is an error regardless of which chain is the real one.
     fn misbehaviour_error(&self, Equivocator { guilty, .. }: &Equivocator) -> CliError {
         let text = format!("comparing with {} revealed misbehaviour: {guilty}", self.name);
-        CliError::new(ExitKind::Verification, "lie", text)
+        CliError::verification("lie", text)
             .hint("send the evidence to the other organisations; anyone with the genesis can verify it")
     }
 

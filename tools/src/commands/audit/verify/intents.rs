@@ -7,7 +7,7 @@ use quipu_ledger::intent::{Decision, IntentAudit};
 use quipu_ledger::verify::ChainAudit;
 use serde_json::{Value, json};
 
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 
 /// A ledger's name and network id, and what verifying it has found.
 pub(super) type VerifiedLedger<'a> = (String, NetworkId, &'a ChainAudit);
@@ -101,7 +101,7 @@ impl IntentReport {
     /// Fails if an intent has ended differently on two ledgers.
     pub(super) fn check(&self) -> Result<(), CliError> {
         self.conflicts().next().map_or(Ok(()), |conflict| {
-            Err(CliError::new(ExitKind::Verification, "not_atomic", format!("verification failed: intent {conflict}"))
+            Err(CliError::verification("not_atomic", format!("verification failed: intent {conflict}"))
                 .hint("look for a forced recovery or a `quipu intent end` on these ledgers; otherwise their voters have forged a proof"))
         })
     }

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::intents::VerifiedLedger;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::format::to_json;
 
 const CAUSES: &str = "a shard may have lost blocks, as after a restore from an older backup, but an old copy of a \
@@ -86,15 +86,12 @@ impl<'a> ShardReport<'a> {
     pub(super) fn check(&self) -> Result<(), CliError> {
         let first = self.audits.iter().flat_map(|audit| self.problems(audit)).next();
         first.map_or(Ok(()), |(code, problem)| {
-            Err(CliError::new(
-                ExitKind::Verification,
-                code,
-                format!("verification failed: {problem}; {CAUSES}"),
-            )
-            .hint(
-                "verify copies that were all taken after the last move; if that fails too, stop the shard that has \
+            Err(
+                CliError::verification(code, format!("verification failed: {problem}; {CAUSES}")).hint(
+                    "verify copies that were all taken after the last move; if that fails too, stop the shard that has \
                  lost blocks, and restore it from a later backup or an archive",
-            ))
+                ),
+            )
         })
     }
 

@@ -16,7 +16,7 @@ use quipu_ledger::verify::{AuditFinding, BlockSource, Level, OpenedCopy};
 use super::open_export;
 use super::remote::RemoteChain;
 use crate::args::archive::is_archive;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::format::read_contact;
 use crate::rpc::queried_node::RemoteAccess;
 use crate::session::archive::ArchiveAccess;
@@ -97,8 +97,7 @@ impl ChainLocation {
 
     fn corruption_error(&self, finding: &AuditFinding) -> CliError {
         let text = format!("{self} cannot be read as a chain: {finding}");
-        CliError::new(ExitKind::Verification, "verification_failed", text)
-            .hint("verify it on its own to see how much of it is intact")
+        CliError::verification("verification_failed", text).hint("verify it on its own to see how much of it is intact")
     }
 }
 

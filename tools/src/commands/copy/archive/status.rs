@@ -11,7 +11,7 @@ use quipu_ring::{COPIES, Damage, PeerContact, PeerStatus, RingStatus, SegmentSta
 use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
 use crate::session::archive::RingAccess;
@@ -84,7 +84,7 @@ impl Status {
                 "no peer has a sound copy of the blocks {} to {}",
                 missing.first, missing.last
             );
-            Err(CliError::new(ExitKind::Verification, "archive_damaged", text)
+            Err(CliError::verification("archive_damaged", text)
                 .hint("start the peers that are down, or run `quipu archive create` with a source that has the blocks"))
         })
     }

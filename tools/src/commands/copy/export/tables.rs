@@ -64,14 +64,11 @@ pub(super) fn export_shards(
             let source = access.open(&shard.to_string_lossy(), global, output)?;
             Ok(describe(update(&source, &target, output)?, &source, &target))
         };
-        let (json, text) = export().map_err(|error: CliError| CliError {
-            message: format!(
-                "the tables are incomplete, because the export stopped at {}: {}",
-                shard.display(),
-                error.message
-            ),
-            ..error
-        })?;
+        let incomplete = format!(
+            "the tables are incomplete, because the export stopped at {}",
+            shard.display()
+        );
+        let (json, text) = export().map_err(|error: CliError| error.context(incomplete))?;
         objects.push(json);
         texts.push(text);
     }

@@ -4,8 +4,8 @@ use quipu_client::ReadOptions;
 use quipu_crypto::id::Height;
 
 use crate::args::ReadArgs;
-use crate::error::{CliError, ExitKind};
-use crate::session::{READ_TIMEOUT, Session};
+use crate::error::CliError;
+use crate::session::Session;
 
 /// The hint names at most this many namespaces.
 const MAX_LISTED: usize = 10;
@@ -16,7 +16,7 @@ impl ReadArgs {
     ///
     /// Call this inside [`Session::run`], after a read has found nothing.
     pub(crate) async fn require_namespace(&self, session: &Session, at: Option<Height>) -> Result<(), CliError> {
-        let timeout = session.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = session.read_timeout();
         let Some(membership) = session.membership(self.consistency.into(), timeout).await else {
             return Ok(());
         };
@@ -37,6 +37,6 @@ impl ReadArgs {
             count => format!("pass one of the {count} with --namespace: {}, ...", names.join(", ")),
         };
         let message = format!("there is no namespace '{}' in this network", self.namespace);
-        Err(CliError::new(ExitKind::NotFound, "not_found", message).hint(hint))
+        Err(CliError::not_found(message).hint(hint))
     }
 }

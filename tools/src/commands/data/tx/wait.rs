@@ -248,7 +248,7 @@ impl CertificationStatus {
             Self::Invalid(text) => {
                 let hint = "do not rely on this outcome, and do not sign again; ask the nodes of another organisation \
                             with `quipu receipt get`";
-                return Err(CliError::new(ExitKind::Verification, "false_receipt", text).hint(hint));
+                return Err(CliError::verification("false_receipt", text).hint(hint));
             }
             Self::TimedOut(height) => height.map(|height| format!(" at height {height}")).unwrap_or_default(),
         };

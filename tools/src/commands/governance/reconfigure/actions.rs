@@ -118,10 +118,7 @@ impl ActionArgs {
             } else {
                 let session = Session::of_ledger(&ledger, global);
                 let sent = submit_bundle(&session, &bundle, output, ledger.timeout).await;
-                height = sent.map_err(|error| CliError {
-                    message: format!("ledger '{name}': {}", error.message),
-                    ..error
-                })?;
+                height = sent.map_err(|error| error.context(format_args!("ledger '{name}'")))?;
             }
             requested
                 .lines

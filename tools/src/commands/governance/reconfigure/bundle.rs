@@ -90,7 +90,7 @@ pub(super) async fn submit_bundle(
     };
     rest.await.map_err(|mut failure: CliError| {
         if is_upgraded_now {
-            failure.message = format!("the chain was upgraded, but then: {}", failure.message);
+            failure = failure.context("the chain was upgraded, but then");
         }
         if failure.exit == ExitKind::Unavailable {
             failure.hint = REPEAT_HINT.to_owned();

@@ -21,7 +21,7 @@ use super::{file, show};
 use crate::args::GlobalArgs;
 use crate::commands::data::asset::plan::{UserPlan, online_context};
 use crate::commands::data::tx::apply::read_steps;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::format::{read_duration, read_namespace};
 use crate::output::{Output, describe};
 use crate::rpc::chain_time;
@@ -238,7 +238,7 @@ fn member_key(ledger: &Ledger, membership: &Membership, text: &str) -> Result<Pu
             ledger.name,
             escape_inline(text.as_bytes())
         );
-        CliError::new(ExitKind::NotFound, "not_found", text).hint("`quipu member list` shows its members")
+        CliError::not_found(text).hint("`quipu member list` shows its members")
     })
 }
 
@@ -266,8 +266,7 @@ fn add_consents(intent: &mut Intent, ledger: &Ledger, membership: &Membership) -
             _ if acting.iter().any(|member| intent.signers().contains(&member.key)) => {}
             (_, []) => {
                 let text = format!("ledger '{}' has no member who acts for {owner}", ledger.name);
-                return Err(CliError::new(ExitKind::NotFound, "not_found", text)
-                    .hint("check the name with `quipu member list`"));
+                return Err(CliError::not_found(text).hint("check the name with `quipu member list`"));
             }
             (Owner::Member(_), [member]) => intent.legs.push(Leg {
                 network,

@@ -206,7 +206,7 @@ async fn fetch_receipt(
     let home = ledgers.get(intent.home).await?;
     let invalid = || {
         let text = format!("ledger '{}' sent no valid receipt of its decision", home.name);
-        CliError::new(ExitKind::Verification, "false_receipt", text)
+        CliError::verification("false_receipt", text)
     };
     let (session, id) = (
         Session::of_ledger(&home, global),

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::file;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::devnet::shards::shard_dirs;
-use crate::error::{CliError, ExitKind, time_text};
+use crate::error::{CliError, time_text};
 use crate::output::Output;
 use crate::output::format::{bytes_json, with_fields};
 use crate::output::intents::{intent_json, intent_lines};
@@ -222,7 +222,7 @@ async fn locate(ledgers: &Ledgers, id: IntentId) -> Result<(Ledger, NetworkId, b
     }
     linked?;
     let text = format!("no ledger that responded has a record of intent {id}{unread}");
-    Err(CliError::new(ExitKind::NotFound, "not_found", text).hint("an intent that was never sent is only in its file"))
+    Err(CliError::not_found(text).hint("an intent that was never sent is only in its file"))
 }
 
 /// The intent with this id, if it is in doubt on `ledger`.

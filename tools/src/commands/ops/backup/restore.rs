@@ -11,7 +11,7 @@ use quipu_node::config::{ConfigError, NewConfig, NodeSettings, PUBLIC_FILE};
 use quipu_node::passphrase::PassphraseArgs;
 use serde_json::json;
 
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::progress::Progress;
 
@@ -141,7 +141,7 @@ fn restore_error(error: RestoreError) -> CliError {
             | BackupError::Manifest { .. }
             | BackupError::WrongFile { .. }
             | BackupError::WrongStore { .. },
-        ) => CliError::new(ExitKind::Verification, "wrong_backup", error)
+        ) => CliError::verification("wrong_backup", error)
             .hint("nothing was created; `quipu backup verify` lists all problems in a backup"),
         RestoreError::Exists { .. } | RestoreError::Left { .. } => CliError::general("exists", error),
         _ => CliError::general("not_restored", error),
