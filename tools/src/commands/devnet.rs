@@ -70,7 +70,7 @@ pub(crate) enum NetworkCommand {
     ///
     /// A node that has not stopped after 15 seconds is killed. The data is kept, and `quipu network up` starts the
     /// nodes again.
-    Down(Down),
+    Down(DevnetArgs),
 }
 
 /// Selects a development network.
@@ -104,12 +104,6 @@ pub(crate) struct Stop {
 pub(crate) struct Start {
     /// The name of the node or another process, like node1, peer1, witness1 or feeder.
     node: String,
-    #[command(flatten)]
-    dir: DevnetArgs,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct Down {
     #[command(flatten)]
     dir: DevnetArgs,
 }
@@ -158,12 +152,12 @@ impl NetworkCommand {
                 status::show(&devnet, output)
             }
             Self::Down(args) => {
-                let dirs = shards::shard_dirs(&args.dir.path(global)?);
+                let dirs = shards::shard_dirs(&args.path(global)?);
                 if !dirs.is_empty() {
                     dirs.iter().try_for_each(|dir| down(&Devnet::open(dir)?, output))?;
                     return status::show_shards(&dirs, output);
                 }
-                let devnet = args.dir.open_devnet(global)?;
+                let devnet = args.open_devnet(global)?;
                 down(&devnet, output)?;
                 status::show_after_stop(&devnet, output)
             }

@@ -27,7 +27,7 @@ use crate::session::keys;
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
     /// List the members with their organisations, roles and keys.
-    List(List),
+    List(IdentityArgs),
     /// Add a member, or all members in a file, allowing them to send transactions.
     ///
     /// A member can read every namespace, and can write to those whose grants match it (see `quipu namespace list`).
@@ -47,12 +47,6 @@ pub(crate) enum MemberCommand {
     /// The member keeps its name, organisation and roles, and its old key stops working. Needs the administrators'
     /// approval.
     Rotate(Rotate),
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct List {
-    #[command(flatten)]
-    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
@@ -121,7 +115,7 @@ pub(crate) struct Rotate {
 impl MemberCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::List(list) => list.run(global, output),
+            Self::List(identity) => list(global, identity, output),
             Self::Add(add) => add.run(global, output),
             Self::SetRoles(set) => set.run(global, output),
             Self::Revoke(revoke) => revoke
@@ -248,22 +242,20 @@ impl SetRoles {
     }
 }
 
-impl List {
-    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let FetchedMembership { block, mut membership } = FetchedMembership::fetch(global, &self.identity)?;
-        membership.members.sort_by(|left, right| left.name.cmp(&right.name));
-        let height = block.header().height;
-        let mut rows: Table = table(&["member", "organisation", "roles", "key"]);
-        for member in &membership.members {
-            rows.add_row([
-                printable(&member.name),
-                printable(&member.organisation),
-                printable(&member.roles.join(",")),
-                member.key.to_string(),
-            ]);
-        }
-        let members = Vec::from_iter(membership.members.iter().map(MemberView::from));
-        let json = json!({"height": height.to_string(), "members": members});
-        output.data(&json, format!("membership block {height}\n{}", rows.trim_fmt()))
+fn list(global: &GlobalArgs, identity: &IdentityArgs, output: Output) -> Result<(), CliError> {
+    let FetchedMembership { block, mut membership } = FetchedMembership::fetch(global, identity)?;
+    membership.members.sort_by(|left, right| left.name.cmp(&right.name));
+    let height = block.header().height;
+    let mut rows: Table = table(&["member", "organisation", "roles", "key"]);
+    for member in &membership.members {
+        rows.add_row([
+            printable(&member.name),
+            printable(&member.organisation),
+            printable(&member.roles.join(",")),
+            member.key.to_string(),
+        ]);
     }
+    let members = Vec::from_iter(membership.members.iter().map(MemberView::from));
+    let json = json!({"height": height.to_string(), "members": members});
+    output.data(&json, format!("membership block {height}\n{}", rows.trim_fmt()))
 }

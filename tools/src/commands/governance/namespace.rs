@@ -26,7 +26,7 @@ use crate::session::{READ_TIMEOUT, Session};
 #[derive(Debug, Subcommand)]
 pub(crate) enum NamespaceCommand {
     /// List the namespaces, who may write to each, and their policies.
-    List(List),
+    List(IdentityArgs),
     /// Show who may write to a namespace, and its policy.
     ///
     /// Exits with code 4 if there is no such namespace.
@@ -52,12 +52,6 @@ pub(crate) enum NamespaceCommand {
     ///
     /// Its data is not deleted and stays readable, and its policy and rules stay. Needs the administrators' approval.
     Remove(NamespaceChange),
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct List {
-    #[command(flatten)]
-    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
@@ -108,7 +102,7 @@ pub(crate) struct NamespaceChange {
 impl NamespaceCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::List(List { identity }) => list(global, identity, None, output),
+            Self::List(identity) => list(global, identity, None, output),
             Self::Show(Show { name, identity }) => list(global, identity, Some(name), output),
             Self::Add(add) => add.run(global, output),
             Self::AllowControls(NamespaceChange { name, asking }) => {

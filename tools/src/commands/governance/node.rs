@@ -24,7 +24,7 @@ use crate::session::{READ_TIMEOUT, Session, unexpected_response};
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// List the nodes with their slots, roles, organisations, addresses and keys.
-    List(List),
+    List(IdentityArgs),
     /// Add nodes as learners, which replicate the chain but do not vote.
     ///
     /// Create each node with `quipu-node init` first. Once it is running and has caught up, make it a voter with `quipu
@@ -53,12 +53,6 @@ pub(crate) enum NodeCommand {
     /// Needs one administrator's key. Returns as soon as the leader has started the transfer; `quipu network status`
     /// shows the result.
     TransferLeader(Transfer),
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct List {
-    #[command(flatten)]
-    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
@@ -113,7 +107,7 @@ impl NodeCommand {
 
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::List(list) => list.run(global, output),
+            Self::List(identity) => list(global, identity, output),
             Self::Add(add) => add.run(global, output),
             Self::Promote(args) => args.asking.request_change(global, output, |membership, _| {
                 args.names.iter().try_for_each(|name| {
@@ -200,34 +194,32 @@ impl Add {
     }
 }
 
-impl List {
-    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let FetchedMembership { block, membership } = FetchedMembership::fetch(global, &self.identity)?;
-        let nodes: Vec<Value> = membership.nodes.iter().map(node_json).collect();
-        let leaving: Vec<Value> = membership.outgoing.iter().map(node_json).collect();
-        let height = block.header().height;
-        let mut rows: Table = table(&["node", "slot", "role", "organisation", "address", "key"]);
-        for node in &membership.nodes {
-            rows.add_row([
-                node.name.clone(),
-                node.slot.to_string(),
-                role_name(node.role).to_owned(),
-                node.organisation.clone(),
-                node.address.clone(),
-                node.key.to_string(),
-            ]);
-        }
-        let under_way = if leaving.is_empty() {
-            ""
-        } else {
-            "; a change is under way"
-        };
-        let json = json!({"height": height.to_string(), "nodes": nodes, "outgoing": leaving});
-        output.data(
-            &json,
-            format!("membership block {height}{under_way}\n{}", rows.trim_fmt()),
-        )
+fn list(global: &GlobalArgs, identity: &IdentityArgs, output: Output) -> Result<(), CliError> {
+    let FetchedMembership { block, membership } = FetchedMembership::fetch(global, identity)?;
+    let nodes: Vec<Value> = membership.nodes.iter().map(node_json).collect();
+    let leaving: Vec<Value> = membership.outgoing.iter().map(node_json).collect();
+    let height = block.header().height;
+    let mut rows: Table = table(&["node", "slot", "role", "organisation", "address", "key"]);
+    for node in &membership.nodes {
+        rows.add_row([
+            node.name.clone(),
+            node.slot.to_string(),
+            role_name(node.role).to_owned(),
+            node.organisation.clone(),
+            node.address.clone(),
+            node.key.to_string(),
+        ]);
     }
+    let under_way = if leaving.is_empty() {
+        ""
+    } else {
+        "; a change is under way"
+    };
+    let json = json!({"height": height.to_string(), "nodes": nodes, "outgoing": leaving});
+    output.data(
+        &json,
+        format!("membership block {height}{under_way}\n{}", rows.trim_fmt()),
+    )
 }
 
 impl Transfer {

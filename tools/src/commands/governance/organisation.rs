@@ -23,7 +23,7 @@ use crate::session::keys;
 #[derive(Debug, Subcommand)]
 pub(crate) enum OrganisationCommand {
     /// List the organisations with their administrator keys, members and nodes.
-    List(List),
+    List(IdentityArgs),
     /// Add an organisation with its members and nodes.
     ///
     /// The nodes join as learners; make them voters with `quipu node promote`. Needs the approval of the existing
@@ -39,12 +39,6 @@ pub(crate) enum OrganisationCommand {
     /// Needs the usual number of approvals, but the old key does not have to be among them, so the other organisations
     /// can replace a lost key.
     Rotate(Rotate),
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct List {
-    #[command(flatten)]
-    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
@@ -97,7 +91,7 @@ impl ThresholdArgs {
 impl OrganisationCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::List(list) => list.run(global, output),
+            Self::List(identity) => list(global, identity, output),
             Self::Add(add) => add.run(global, output),
             Self::Remove(removal) => removal
                 .asking
@@ -230,36 +224,34 @@ fn remove(membership: &mut Membership, name: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-impl List {
-    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let FetchedMembership { block, membership } = FetchedMembership::fetch(global, &self.identity)?;
-        let mut rows = table(&["organisation", "members", "nodes", "administrator key"]);
-        let mut organisations: Vec<Value> = Vec::new();
-        for membership::Organisation { name, key } in &membership.organisations {
-            let members = membership.members.iter().filter(|member| member.organisation == *name);
-            let mut members: Vec<&str> = members.map(|member| member.name.as_str()).collect();
-            members.sort_unstable();
-            let nodes = membership.nodes.iter().filter(|node| node.organisation == *name);
-            let nodes: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();
-            rows.add_row([
-                printable(name),
-                members.len().to_string(),
-                nodes.len().to_string(),
-                key.to_string(),
-            ]);
-            organisations.push(json!({"name": name, "key": key.to_string(), "members": members, "nodes": nodes}));
-        }
-        let (height, approvals) = (block.header().height, membership.parameters.approvals);
-        let text = format!(
-            "membership block {height}; {approvals} of {} must approve a change\n{}",
-            organisations.len(),
-            rows.trim_fmt()
-        );
-        let json = json!({
-            "height": height.to_string(),
-            "approvals": approvals.to_string(),
-            "organisations": organisations,
-        });
-        output.data(&json, text)
+fn list(global: &GlobalArgs, identity: &IdentityArgs, output: Output) -> Result<(), CliError> {
+    let FetchedMembership { block, membership } = FetchedMembership::fetch(global, identity)?;
+    let mut rows = table(&["organisation", "members", "nodes", "administrator key"]);
+    let mut organisations: Vec<Value> = Vec::new();
+    for membership::Organisation { name, key } in &membership.organisations {
+        let members = membership.members.iter().filter(|member| member.organisation == *name);
+        let mut members: Vec<&str> = members.map(|member| member.name.as_str()).collect();
+        members.sort_unstable();
+        let nodes = membership.nodes.iter().filter(|node| node.organisation == *name);
+        let nodes: Vec<&str> = nodes.map(|node| node.name.as_str()).collect();
+        rows.add_row([
+            printable(name),
+            members.len().to_string(),
+            nodes.len().to_string(),
+            key.to_string(),
+        ]);
+        organisations.push(json!({"name": name, "key": key.to_string(), "members": members, "nodes": nodes}));
     }
+    let (height, approvals) = (block.header().height, membership.parameters.approvals);
+    let text = format!(
+        "membership block {height}; {approvals} of {} must approve a change\n{}",
+        organisations.len(),
+        rows.trim_fmt()
+    );
+    let json = json!({
+        "height": height.to_string(),
+        "approvals": approvals.to_string(),
+        "organisations": organisations,
+    });
+    output.data(&json, text)
 }

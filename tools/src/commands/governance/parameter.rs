@@ -19,18 +19,12 @@ use crate::rpc::membership::FetchedMembership;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ParameterCommand {
     /// List the parameters with their current values and allowed ranges.
-    List(List),
+    List(IdentityArgs),
     /// Set a parameter.
     ///
     /// This is a membership change and needs the administrators' approval. Rejects a value that could not be undone,
     /// and a number of approvals that could never be reached.
     Set(Set),
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct List {
-    #[command(flatten)]
-    identity: IdentityArgs,
 }
 
 #[derive(Args, Debug)]
@@ -66,7 +60,7 @@ enum ParameterName {
 impl ParameterCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
-            Self::List(list) => list.run(global, output),
+            Self::List(identity) => list(global, identity, output),
             Self::Set(set) => set.asking.request_change(global, output, async |membership, _| {
                 assign(&mut membership.parameters, set.name, &set.value)
             }),
@@ -101,23 +95,21 @@ fn assign(parameters: &mut Parameters, name: ParameterName, value: &str) -> Resu
     Ok(())
 }
 
-impl List {
-    fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let FetchedMembership { block, membership } = FetchedMembership::fetch(global, &self.identity)?;
-        let (height, parameters) = (block.header().height, membership.parameters);
-        let (shortest, longest) = MAX_LIFETIME_RANGE_MS.into_inner();
-        let approvals = format!("1 to {}", membership.organisations.len());
-        let lifetimes = format!("{} to {}", write_lifetime(shortest), write_lifetime(longest));
-        let mut rows = table(&["parameter", "value", "range"]);
-        rows.add_rows([
-            ["approvals", &parameters.approvals.to_string(), &approvals],
-            ["max_lifetime", &write_lifetime(parameters.max_lifetime_ms), &lifetimes],
-            ["certificates", &parameters.certificates.to_string(), "fixed"],
-            ["state_proofs", &parameters.state_proofs.to_string(), "fixed"],
-        ]);
-        let json = json!({"height": height.to_string(), "parameters": membership_json(&membership).get("parameters")});
-        output.data(&json, format!("membership block {height}\n{}", rows.trim_fmt()))
-    }
+fn list(global: &GlobalArgs, identity: &IdentityArgs, output: Output) -> Result<(), CliError> {
+    let FetchedMembership { block, membership } = FetchedMembership::fetch(global, identity)?;
+    let (height, parameters) = (block.header().height, membership.parameters);
+    let (shortest, longest) = MAX_LIFETIME_RANGE_MS.into_inner();
+    let approvals = format!("1 to {}", membership.organisations.len());
+    let lifetimes = format!("{} to {}", write_lifetime(shortest), write_lifetime(longest));
+    let mut rows = table(&["parameter", "value", "range"]);
+    rows.add_rows([
+        ["approvals", &parameters.approvals.to_string(), &approvals],
+        ["max_lifetime", &write_lifetime(parameters.max_lifetime_ms), &lifetimes],
+        ["certificates", &parameters.certificates.to_string(), "fixed"],
+        ["state_proofs", &parameters.state_proofs.to_string(), "fixed"],
+    ]);
+    let json = json!({"height": height.to_string(), "parameters": membership_json(&membership).get("parameters")});
+    output.data(&json, format!("membership block {height}\n{}", rows.trim_fmt()))
 }
 
 #[cfg(test)]

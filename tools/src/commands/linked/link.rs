@@ -14,7 +14,7 @@ use quipu_ledger::shard::{RING_PREFIX, Ring};
 use quipu_ledger::system::system_namespace;
 use serde_json::json;
 
-use crate::args::GlobalArgs;
+use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::devnet::shards::http_urls;
 use crate::commands::governance::linking::{describe, require_free_name};
 use crate::commands::governance::reconfigure::{ActionArgs, Requested};
@@ -38,7 +38,7 @@ pub(crate) enum LinkCommand {
     ///
     /// Prints each linked ledger's name and network id, the voters that this ledger trusts, and how many intents that
     /// it decides are in doubt here.
-    List(List),
+    List(IdentityArgs),
     /// Remove a link.
     ///
     /// The ledger refuses this while an intent that the other ledger decides is in doubt. The other ledger's link to
@@ -72,12 +72,6 @@ pub(crate) struct Add {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct List {
-    #[command(flatten)]
-    identity: crate::args::IdentityArgs,
-}
-
-#[derive(Args, Debug)]
 pub(crate) struct Remove {
     /// The link's name, or the other ledger's network id.
     name: String,
@@ -100,11 +94,9 @@ impl LinkCommand {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         match self {
             Self::Add(add) => add.run(global, output),
-            Self::List(List { identity }) => {
-                LedgerArgs::from(identity.clone()).run(global, READ_TIMEOUT, async |ledgers| {
-                    list(ledgers.first(), output).await
-                })
-            }
+            Self::List(identity) => LedgerArgs::from(identity.clone()).run(global, READ_TIMEOUT, async |ledgers| {
+                list(ledgers.first(), output).await
+            }),
             Self::Remove(remove) => {
                 let opened = LedgerArgs::from(remove.identity.clone());
                 opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
