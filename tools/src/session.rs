@@ -111,11 +111,7 @@ impl Session {
         contacts: Vec<SeedNode>,
         timeout: Option<Duration>,
     ) -> Result<Self, CliError> {
-        let client = Client::for_network_with(
-            known_network(genesis.block(), &contacts),
-            Arc::clone(&key),
-            ClientSettings::default(),
-        )?;
+        let client = open_client(known_network(genesis.block(), &contacts), Arc::clone(&key))?;
         Ok(Self {
             genesis,
             key,
@@ -147,11 +143,7 @@ impl Session {
     /// Creates another client with the same key, for the nodes of `membership`.
     pub(crate) fn client_for(&self, membership: &Membership) -> Result<Client, CliError> {
         let network = known_network(self.genesis.block(), &self.contacts).starting_with(&membership.nodes);
-        Ok(Client::for_network_with(
-            network,
-            self.connection_key(),
-            ClientSettings::default(),
-        )?)
+        open_client(network, self.connection_key())
     }
 
     /// Creates another client with the same key and its own connections. If `node` is given, it connects only to that
@@ -164,11 +156,7 @@ impl Session {
             }
             network = network.only(name);
         }
-        Ok(Client::for_network_with(
-            network,
-            self.connection_key(),
-            ClientSettings::default(),
-        )?)
+        open_client(network, self.connection_key())
     }
 
     /// Runs `work` on a new runtime, then closes the client. Call it once per session, because the connections belong
@@ -210,6 +198,10 @@ impl Session {
     }
 }
 
+fn open_client(network: KnownNetwork, key: SharedKey) -> Result<Client, CliError> {
+    Ok(Client::for_network_with(network, key, ClientSettings::default())?)
+}
+
 /// Reads the genesis given on the command line.
 pub(crate) fn genesis_of(global: &GlobalArgs) -> Result<Genesis, CliError> {
     read_genesis(&locate(global, CLIENT_KEY_FILE)?.0)
@@ -217,8 +209,8 @@ pub(crate) fn genesis_of(global: &GlobalArgs) -> Result<Genesis, CliError> {
 
 /// The key for a command that signs offline, and so needs no network.
 pub(crate) fn signing_key(global: &GlobalArgs, identity: &IdentityArgs) -> Result<SharedKey, CliError> {
-    match identity.key.as_ref().filter(|path| !path.as_os_str().is_empty()) {
-        Some(file) => load_signer(global, file),
+    match identity.given() {
+        Some(file) => load_signer(global, &file),
         None if global.network.is_none() => Err(missing_key_error()),
         None => key_of(global, identity, CLIENT_KEY_FILE)?.ok_or_else(missing_key_error),
     }
@@ -231,8 +223,8 @@ pub(crate) fn missing_key_error() -> CliError {
 /// Loads the key given on the command line, or else the file `default_key_file` of a development network.
 fn key_of(global: &GlobalArgs, identity: &IdentityArgs, default_key_file: &str) -> Result<Option<SharedKey>, CliError> {
     let (_, default) = locate(global, default_key_file)?;
-    let given = identity.key.clone().filter(|path| !path.as_os_str().is_empty());
-    given.or(default).map(|file| load_signer(global, &file)).transpose()
+    let file = identity.given().or(default);
+    file.map(|file| load_signer(global, &file)).transpose()
 }
 
 /// Returns the path of the genesis given on the command line, and the path of `default_key_file` if the network
@@ -245,19 +237,18 @@ fn locate(global: &GlobalArgs, default_key_file: &str) -> Result<(PathBuf, Optio
     if !network.is_dir() {
         return Ok((network.clone(), None));
     }
-    let genesis = network.join(GENESIS_FILE);
-    if !genesis.is_file() {
-        return Err(CliError::general(
-            "no_network",
-            format!("{}: the directory has no {GENESIS_FILE}", network.display()),
-        )
-        .hint(format!(
-            "create a network there with `quipu network up --dir {}`",
-            network.display()
-        )));
-    }
     let key = network.join(default_key_file);
-    Ok((genesis, key.is_file().then_some(key)))
+    Ok((genesis_file_in(network)?, key.is_file().then_some(key)))
+}
+
+/// The path of the genesis in a network's directory. Fails if there is no such file.
+pub(crate) fn genesis_file_in(dir: &Path) -> Result<PathBuf, CliError> {
+    let (file, dir) = (dir.join(GENESIS_FILE), dir.display());
+    if file.is_file() {
+        return Ok(file);
+    }
+    let error = CliError::general("no_network", format!("{dir}: the directory has no {GENESIS_FILE}"));
+    Err(error.hint(format!("create a network there with `quipu network up --dir {dir}`")))
 }
 
 /// Reads a genesis, and fails unless it is valid and fully signed.

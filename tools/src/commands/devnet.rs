@@ -3,6 +3,7 @@
 //! Keys and genesis are created with the same steps as in the genesis ceremony. A process is signalled only after
 //! verifying that it is the one that was started. These subcommands never delete the data of a network that has run.
 
+mod companion;
 mod create;
 mod engine;
 mod paths;
@@ -19,10 +20,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use companion::Companion;
 use paths::{Devnet, DevnetNode};
-use peers::DevnetPeer;
 use process::DaemonFiles;
-use witnesses::{DevnetWitnesses, WitnessDaemon};
+use witnesses::DevnetWitnesses;
 
 pub(crate) use self::roster::follow_change;
 pub(crate) use self::up::start_shard;
@@ -123,31 +124,25 @@ impl NetworkCommand {
             Self::Upgrade(upgrade) => upgrade.run(global, output),
             Self::Stop(args) => {
                 let devnet = args.dir.open_devnet(global)?;
-                match (
-                    devnet.peer(&args.node),
-                    DevnetWitnesses::open(&devnet.dir).named(&args.node),
-                ) {
-                    (Some(peer), _) => stop(&devnet, &peer.files(), args.kill)?,
-                    (_, Some(daemon)) => stop(&devnet, &daemon.files(), args.kill)?,
-                    _ => {
-                        stop(&devnet, &devnet.node_to_stop(&args.node)?.files(), args.kill)?;
-                        restart_feeder(&devnet)?;
-                    }
+                if let Some(companion) = companions(&devnet).find(|it| it.name == args.node) {
+                    stop(&devnet, &companion.files(), args.kill)?;
+                } else {
+                    stop(&devnet, &devnet.node_to_stop(&args.node)?.files(), args.kill)?;
+                    restart_feeder(&devnet)?;
                 }
                 status::show_after_stop(&devnet, output)
             }
             Self::Start(args) => {
                 let devnet = args.dir.open_devnet(global)?;
-                match (
-                    devnet.peer(&args.node),
-                    DevnetWitnesses::open(&devnet.dir).named(&args.node),
-                ) {
-                    (Some(peer), _) => start_peer(&devnet, peer, &global.without_connect_key(), output)?,
-                    (_, Some(daemon)) => {
-                        require_stopped(&daemon.files())?;
-                        daemon.start(&devnet, global.timeout.unwrap_or(START_WAIT))?;
+                match companions(&devnet).find(|it| it.name == args.node) {
+                    Some(peer) if devnet.peers.iter().any(|it| it.name == peer.name) => {
+                        start_peer(&devnet, &peer, &global.without_connect_key(), output)?;
                     }
-                    _ => start(&devnet, devnet.node(&args.node)?, global)?,
+                    Some(daemon) => {
+                        require_stopped(&daemon.files())?;
+                        daemon.start_witness(&devnet, global.timeout.unwrap_or(START_WAIT))?;
+                    }
+                    None => start(&devnet, devnet.node(&args.node)?, global)?,
                 }
                 status::show(&devnet, output)
             }
@@ -192,7 +187,13 @@ impl DevnetArgs {
     }
 }
 
-/// Stops one node or archive peer, and waits for its process to exit.
+/// The archive peers, the witnesses and the feeder.
+fn companions(devnet: &Devnet) -> impl Iterator<Item = Companion> {
+    let DevnetWitnesses { witnesses, feeder } = DevnetWitnesses::open(&devnet.dir);
+    peers::all_in(&devnet.dir).into_iter().chain(witnesses).chain(feeder)
+}
+
+/// Stops one node or companion, and waits for its process to exit.
 fn stop(devnet: &Devnet, node: &DaemonFiles, kill: bool) -> Result<(), CliError> {
     let _lock = devnet.lock()?;
     let Some(process) = node.process()? else {
@@ -231,10 +232,10 @@ fn start(devnet: &Devnet, node: &DevnetNode, global: &GlobalArgs) -> Result<(), 
 }
 
 /// Starts one archive peer, and waits until it is on the ring.
-fn start_peer(devnet: &Devnet, peer: &DevnetPeer, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+fn start_peer(devnet: &Devnet, peer: &Companion, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
     let lock = devnet.lock()?;
     require_stopped(&peer.files())?;
-    let child = peer.start(devnet, &process::find_node_program()?)?;
+    let child = peers::start(devnet, peer, &process::find_node_program()?)?;
     drop(lock);
     peers::wait_for_ring(
         devnet,
@@ -251,7 +252,7 @@ fn restart_feeder(devnet: &Devnet) -> Result<(), CliError> {
         .filter(|feeder| feeder.pid.is_some())
     {
         stop(devnet, &feeder.files(), false)?;
-        feeder.start(devnet, START_WAIT)?;
+        feeder.start_witness(devnet, START_WAIT)?;
     }
     Ok(())
 }
@@ -268,11 +269,7 @@ fn down(devnet: &Devnet, output: Output) -> Result<(), CliError> {
     let _lock = devnet.lock()?;
     let mut running = Vec::new();
     let nodes = devnet.nodes.iter().chain(&devnet.unlisted).map(DevnetNode::files);
-    let (peers, witnesses) = (
-        devnet.peers.iter().map(DevnetPeer::files),
-        DevnetWitnesses::open(&devnet.dir),
-    );
-    for node in nodes.chain(peers).chain(witnesses.all().map(WitnessDaemon::files)) {
+    for node in nodes.chain(companions(devnet).map(|companion| companion.files())) {
         if let Some(process) = node.process()? {
             process.signal(false)?;
             running.push((node, process));

@@ -1,7 +1,6 @@
 //! The JSON and text forms of an executed block and of a transaction's status.
 
-use quipu_client::protocol::{ResponseBody, TransactionStatus};
-use quipu_crypto::id::Height;
+use quipu_client::protocol::TransactionStatus;
 use quipu_ledger::block::{Block, BlockKind};
 use quipu_ledger::display::short_list;
 use quipu_ledger::operation::Version;
@@ -11,35 +10,7 @@ use quipu_node::api::http::view::{BlockSummary, TransactionResult};
 use serde_json::Value;
 
 use super::origin::TransactionOrigin;
-use crate::error::CliError;
 use crate::output::format::{time_text, with_fields, without};
-use crate::session::unexpected_response;
-
-/// An executed block with the results of its transactions.
-pub(crate) struct BlockWithOutcomes {
-    pub(crate) block: Block,
-    pub(crate) outcomes: Vec<Outcome>,
-}
-
-/// Decodes a block response into the block, if the node has executed it, and the node's last executed height.
-pub(crate) fn decode_block_response(response: ResponseBody) -> Result<(Option<BlockWithOutcomes>, Height), CliError> {
-    let ResponseBody::Block {
-        block,
-        outcomes,
-        height,
-    } = response
-    else {
-        return Err(unexpected_response(&response));
-    };
-    let Some(bytes) = block else { return Ok((None, height)) };
-    let block = Block::decode(&bytes).map_err(|error| {
-        CliError::general(
-            "protocol",
-            format!("the node sent a block that cannot be decoded: {error}"),
-        )
-    })?;
-    Ok((Some(BlockWithOutcomes { block, outcomes }), height))
-}
 
 /// The JSON form used by `block show` and `watch`. `origins` has one entry per transaction, in order.
 pub(crate) fn detailed_json(recorded: &RecordedBlock, origins: &[TransactionOrigin]) -> Value {

@@ -86,14 +86,8 @@ impl RingAccess<'_> {
         quipu_ring::check_addresses(&peers).map_err(CliError::usage)?;
         let (genesis, default_key) = self.files()?;
         let genesis = read_genesis(&genesis)?;
-        let given = self.identity.key.clone().filter(|path| !path.as_os_str().is_empty());
-        let file = self
-            .global
-            .connect_key
-            .clone()
-            .or(given)
-            .or(default_key)
-            .ok_or_else(missing_key_error)?;
+        let given = self.global.connect_key.clone().or(self.identity.given());
+        let file = given.or(default_key).ok_or_else(missing_key_error)?;
         refuse_agent(&file, "the archive ring")?;
         let key = passphrase::load_secret_key(&file)?;
         let network = known_network(genesis.block(), &self.global.contacts());

@@ -6,6 +6,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use quipu_crypto::id::Slot;
 use quipu_crypto::key_file::{self, KeyFileError};
@@ -13,14 +14,15 @@ use quipu_genesis::Genesis;
 use quipu_node::config::{CONFIG_FILE, ConfigFile, KEY_FILE};
 use tempfile::NamedTempFile;
 
-use super::peers::DevnetPeer;
+use super::companion::Companion;
+use super::peers;
 use super::process::{DaemonFiles, NodeProcess, SpawnedNode};
 use super::roster;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::recorded_nodes::read_membership;
-use crate::session::{self, CLIENT_KEY_FILE, GENESIS_FILE, Session};
+use crate::session::{self, CLIENT_KEY_FILE, Session};
 
 /// Held while processes are started or stopped.
 pub(super) const LOCK_FILE: &str = "network.lock";
@@ -35,7 +37,7 @@ pub(super) struct Devnet {
     pub(super) nodes: Vec<DevnetNode>,
     /// Nodes that have a directory here, but have been removed or not added yet.
     pub(super) unlisted: Vec<DevnetNode>,
-    pub(super) peers: Vec<DevnetPeer>,
+    pub(super) peers: Vec<Companion>,
 }
 
 /// A node of a development network.
@@ -54,17 +56,7 @@ pub(super) struct DevnetNode {
 impl Devnet {
     /// Opens the network in `dir`.
     pub(super) fn open(dir: &Path) -> Result<Self, CliError> {
-        let file = dir.join(GENESIS_FILE);
-        if !file.is_file() {
-            return Err(CliError::general(
-                "no_network",
-                format!("{}: the directory has no {GENESIS_FILE}", dir.display()),
-            )
-            .hint(format!(
-                "create a network there with `quipu network up --dir {}`",
-                dir.display()
-            )));
-        }
+        let file = session::genesis_file_in(dir)?;
         let dir = dir
             .canonicalize()
             .map_err(|error| CliError::file(dir, "open", &error))?;
@@ -72,7 +64,7 @@ impl Devnet {
         let current = read_membership(&dir, &genesis)?;
         let (nodes, unlisted) = roster::find_nodes(&dir, &genesis, &current);
         Ok(Self {
-            peers: DevnetPeer::all_in(&dir),
+            peers: peers::all_in(&dir),
             dir,
             genesis,
             current,
@@ -106,10 +98,6 @@ impl Devnet {
         self.unlisted
             .iter()
             .filter(|node| matches!(node.process(), Ok(Some(_))))
-    }
-
-    pub(super) fn peer(&self, name: &str) -> Option<&DevnetPeer> {
-        self.peers.iter().find(|peer| peer.name == name)
     }
 
     /// Prevents other `quipu network` commands from starting or stopping nodes until the returned file is dropped.
@@ -151,11 +139,7 @@ pub(super) fn lock(dir: &Path) -> Result<File, CliError> {
 
 impl DevnetNode {
     pub(super) fn files(&self) -> DaemonFiles {
-        DaemonFiles {
-            name: self.name.clone(),
-            log: self.dir.join("node.log"),
-            pid: self.dir.join("node.pid"),
-        }
+        DaemonFiles::new(&self.name, &self.dir, "node")
     }
 
     /// Replaces `node.toml` atomically. It keeps its permissions, because it may hold tokens.
@@ -196,7 +180,9 @@ impl DevnetNode {
 
     /// Starts the node. The process outlives this program.
     pub(super) fn start(&self, program: &Path) -> Result<SpawnedNode, CliError> {
-        let files = self.files();
-        SpawnedNode::start(program, &self.name, &self.dir, &files.log, &files.pid)
+        SpawnedNode::spawn(
+            Command::new(program).args(["run", "--dir"]).arg(&self.dir),
+            &self.files(),
+        )
     }
 }

@@ -1,107 +1,67 @@
 //! The archive peers of a development network. They all run with its `client.key`, each with an index of its own.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quipu_archive::Location;
 use quipu_node::config::{self, CONFIG_FILE};
-use serde_json::{Value, json};
 
+use super::companion::Companion;
 use super::paths::{Devnet, DevnetNode};
-use super::ports::ReservedPort;
-use super::process::{DaemonFiles, SpawnedNode};
+use super::process::SpawnedNode;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::session::archive::RingAccess;
 use crate::session::{CLIENT_KEY_FILE, GENESIS_FILE};
 
-/// The file in a peer's directory with its address, for UDP and for its metrics over TCP.
-pub(super) const ADDRESS_FILE: &str = "address";
 /// Small segments and short periods, so that a short chain is soon spread over the peers.
 const PEER_OPTIONS: [&str; 6] = ["--segment-blocks", "64", "--interval-ms", "250", "--max-size", "10GiB"];
 const ARCHIVE_INTERVAL_SECONDS: u32 = 2;
 
-#[derive(Clone, Debug)]
-pub(super) struct DevnetPeer {
-    pub(super) name: String,
-    pub(super) address: String,
-    index: u8,
-    dir: PathBuf,
+/// The peers `peer1`, `peer2` and so on in a network's directory.
+pub(super) fn all_in(network: &Path) -> Vec<Companion> {
+    let open = |index| Companion::open(network, &name(index));
+    (0..quipu_ring::MAX_PEERS_PER_MEMBER).map_while(open).collect()
 }
 
-impl DevnetPeer {
-    /// The peers `peer1`, `peer2` and so on in a network's directory.
-    pub(super) fn all_in(network: &Path) -> Vec<Self> {
-        let read = |index| {
-            let (name, dir) = name_and_dir(network, index);
-            let address = fs::read_to_string(dir.join(ADDRESS_FILE)).ok()?.trim().to_owned();
-            Some(Self {
-                name,
-                address,
-                index,
-                dir,
-            })
-        };
-        (0..quipu_ring::MAX_PEERS_PER_MEMBER).map_while(read).collect()
-    }
-
-    pub(super) fn files(&self) -> DaemonFiles {
-        DaemonFiles {
-            name: self.name.clone(),
-            log: self.dir.join("peer.log"),
-            pid: self.dir.join("peer.pid"),
-        }
-    }
-
-    pub(super) fn json(&self, pid: Option<u32>) -> Value {
-        json!({"name": self.name, "address": self.address, "pid": pid})
-    }
-
-    /// Starts the peer. The process outlives this program.
-    pub(super) fn start(&self, devnet: &Devnet, program: &Path) -> Result<SpawnedNode, CliError> {
-        let mut command = Command::new(program);
-        command
-            .arg("archive-peer")
-            .args(PEER_OPTIONS)
-            .arg("--dir")
-            .arg(&self.dir);
-        command.arg("--genesis").arg(devnet.dir.join(GENESIS_FILE));
-        command.arg("--key").arg(devnet.dir.join(CLIENT_KEY_FILE));
-        command.args(["--index", &self.index.to_string()]);
-        for option in ["--address", "--listen", "--operations"] {
-            command.args([option, &self.address]);
-        }
-        for earlier in devnet.peers.iter().filter(|other| other.index < self.index) {
-            command.args(["--join", &earlier.address]);
-        }
-        let files = self.files();
-        SpawnedNode::spawn(&mut command, &files.name, &files.log, &files.pid)
-    }
+fn name(index: u8) -> String {
+    format!("peer{}", index.saturating_add(1))
 }
 
-fn name_and_dir(network: &Path, index: u8) -> (String, PathBuf) {
-    let name = format!("peer{}", index.saturating_add(1));
-    let dir = network.join(&name);
-    (name, dir)
+/// Starts a peer. The process outlives this program.
+pub(super) fn start(devnet: &Devnet, peer: &Companion, program: &Path) -> Result<SpawnedNode, CliError> {
+    let earlier = Vec::from_iter(devnet.peers.iter().take_while(|other| other.name != peer.name));
+    let mut command = Command::new(program);
+    command.arg("archive-peer").args(PEER_OPTIONS);
+    command.arg("--dir").arg(&peer.dir);
+    command.arg("--genesis").arg(devnet.dir.join(GENESIS_FILE));
+    command.arg("--key").arg(devnet.dir.join(CLIENT_KEY_FILE));
+    command.args(["--index", &earlier.len().to_string()]);
+    for option in ["--address", "--listen", "--operations"] {
+        command.args([option, &peer.address]);
+    }
+    for other in earlier {
+        command.args(["--join", &other.address]);
+    }
+    SpawnedNode::spawn(&mut command, &peer.files())
 }
 
 /// The place of the archive that `peers` hold.
-fn place(peers: &[DevnetPeer]) -> String {
+fn place(peers: &[Companion]) -> String {
     let peers = peers.iter().map(|peer| peer.address.clone()).collect();
     Location::Ring { peers }.to_string()
 }
 
-/// The line of a network's status about its peers, given with their process ids. It is empty if there are none.
-pub(super) fn status_line(peers: &[(DevnetPeer, Option<u32>)]) -> String {
+/// The line of a network's status about its peers. It is empty if there are none.
+pub(super) fn status_line(peers: &[Companion]) -> String {
     if peers.is_empty() {
         return String::new();
     }
-    let running = peers.iter().filter(|(_, pid)| pid.is_some()).count();
-    let place = place(&Vec::from_iter(peers.iter().map(|(peer, _)| peer.clone())));
-    format!("\narchive {place}; {running} of {} peers running", peers.len())
+    let running = peers.iter().filter(|peer| peer.pid.is_some()).count();
+    format!("\narchive {}; {running} of {} peers running", place(peers), peers.len())
 }
 
 /// Adds peers until there are `count`, and makes their ring the archive of each node that has none. Returns those
@@ -127,16 +87,9 @@ pub(super) fn configure(devnet: &mut Devnet, count: u8) -> Result<Vec<DevnetNode
             }
         }
     }
-    let ports = (existing..count)
-        .map(|_| ReservedPort::reserve())
-        .collect::<Result<Vec<_>, _>>()?;
-    for (index, port) in (existing..).zip(&ports) {
-        let (_, dir) = name_and_dir(&devnet.dir, index);
-        let written =
-            fs::create_dir_all(&dir).and_then(|()| fs::write(dir.join(ADDRESS_FILE), format!("{}\n", port.address())));
-        written.map_err(|error| CliError::file(&dir, "write into", &error))?;
-    }
-    devnet.peers = DevnetPeer::all_in(&devnet.dir);
+    let ports = (existing..count).map(|index| Companion::create(&devnet.dir, &name(index)));
+    let _reserved = ports.collect::<Result<Vec<_>, _>>()?;
+    devnet.peers = all_in(&devnet.dir);
     let place = place(&devnet.peers);
     for node in &unconfigured {
         let path = node.dir.join(CONFIG_FILE);

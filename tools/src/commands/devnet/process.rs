@@ -38,7 +38,7 @@ pub(super) struct NodeProcess {
     handle: OwnedFd,
 }
 
-/// The name of a node or an archive peer, and the files of its process.
+/// The name of a node or a companion, and the files of its process.
 pub(super) struct DaemonFiles {
     pub(super) name: String,
     /// Receives its standard output and standard error.
@@ -47,6 +47,15 @@ pub(super) struct DaemonFiles {
 }
 
 impl DaemonFiles {
+    /// The files `STEM.log` and `STEM.pid` in `dir`.
+    pub(super) fn new(name: &str, dir: &Path, stem: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            log: dir.join(format!("{stem}.log")),
+            pid: dir.join(format!("{stem}.pid")),
+        }
+    }
+
     /// The process, if it is running.
     pub(super) fn process(&self) -> Result<Option<NodeProcess>, CliError> {
         NodeProcess::find(&self.pid)
@@ -109,16 +118,8 @@ pub(super) fn run_node_command(program: &Path, arguments: &[&std::ffi::OsStr]) -
 }
 
 impl SpawnedNode {
-    pub(super) fn start(program: &Path, name: &str, dir: &Path, log: &Path, pid_file: &Path) -> Result<Self, CliError> {
-        Self::spawn(
-            Command::new(program).arg("run").arg("--dir").arg(dir),
-            name,
-            log,
-            pid_file,
-        )
-    }
-
-    pub(super) fn spawn(command: &mut Command, name: &str, log: &Path, pid_file: &Path) -> Result<Self, CliError> {
+    pub(super) fn spawn(command: &mut Command, files: &DaemonFiles) -> Result<Self, CliError> {
+        let (log, pid_file) = (&files.log, &files.pid);
         let open = || {
             let out = OpenOptions::new().create(true).append(true).open(log)?;
             Ok((out.try_clone()?, out))
@@ -136,9 +137,9 @@ impl SpawnedNode {
             .map_err(|error| CliError::file(Path::new(command.get_program()), "run", &error))?;
         let pid = process.id();
         let child = Self {
-            name: name.to_owned(),
+            name: files.name.clone(),
             process,
-            log: log.to_owned(),
+            log: log.clone(),
             log_start,
         };
         // The child has not been reaped, so its pid cannot have been reused. If it has already exited, the fingerprint
@@ -207,23 +208,16 @@ impl NodeProcess {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(CliError::file(pid_file, "read", &error)),
         };
-        let Some((pid, expected)) = text.trim_end().split_once(' ') else {
-            return Ok(None);
-        };
-        let Some(pid) = pid.parse().ok().filter(|pid: &u32| *pid > 0) else {
-            return Ok(None);
-        };
-        let Some(id) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
-            return Ok(None);
-        };
-        let Ok(handle) = pidfd_open(id, PidfdFlags::empty()) else {
-            return Ok(None);
-        };
+        Ok(Self::open(&text))
+    }
+
+    /// The process with the id and the fingerprint in `record`.
+    fn open(record: &str) -> Option<Self> {
+        let (pid, expected) = record.trim_end().split_once(' ')?;
+        let pid: u32 = pid.parse().ok()?;
+        let handle = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
         // Check after opening the pidfd, which cannot come to refer to a later process with the same pid.
-        if process_fingerprint(pid).as_deref() != Some(expected) {
-            return Ok(None);
-        }
-        Ok(Some(Self { pid, handle }))
+        (process_fingerprint(pid)? == expected).then_some(Self { pid, handle })
     }
 
     pub(super) fn pid(&self) -> u32 {
@@ -310,12 +304,12 @@ mod tests {
     #[test]
     fn only_what_this_child_said_counts() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, pid) = (dir.path().join("log"), dir.path().join("pid"));
+        let files = DaemonFiles::new("n", dir.path(), "node");
         let script = dir.path().join("node");
         for (says, in_use) in [("/x is in use by another process", true), ("no", false)] {
             fs::write(&script, format!("echo {says}; exit 1\n")).unwrap();
             let program = Path::new("/bin/sh");
-            let mut child = SpawnedNode::spawn(Command::new(program).arg(&script), "n", &log, &pid).unwrap();
+            let mut child = SpawnedNode::spawn(Command::new(program).arg(&script), &files).unwrap();
             while child.exit_error().is_none() {
                 std::thread::sleep(Duration::from_millis(5));
             }

@@ -17,8 +17,9 @@ use quipu_node::api::http::view::StatusView;
 use quipu_node::config::ConfigFile;
 use serde_json::{Value, json};
 
+use super::companion::Companion;
 use super::paths::{Devnet, DevnetNode};
-use super::peers::{self, DevnetPeer};
+use super::peers;
 use super::witnesses::DevnetWitnesses;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
@@ -36,11 +37,12 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const STOPPED_NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The status of all nodes of a network.
+#[derive(Default)]
 pub(super) struct NetworkOverview {
     network: String,
     nodes: Vec<NodeOverview>,
-    /// The archive peers of a development network, with the id of each one's process.
-    peers: Vec<(DevnetPeer, Option<u32>)>,
+    /// The archive peers of a development network.
+    peers: Vec<Companion>,
     witnesses: DevnetWitnesses,
     /// The forced recoveries in the chain, as reported by a node.
     recoveries: Vec<RecoverySummary>,
@@ -81,10 +83,7 @@ pub(super) fn run(global: &GlobalArgs, identity: &IdentityArgs, output: Output) 
             let session = Session::open(global, identity)?;
             let overview = NetworkOverview {
                 network: session.genesis.network_id().to_string(),
-                nodes: Vec::new(),
-                peers: Vec::new(),
-                witnesses: DevnetWitnesses::default(),
-                recoveries: Vec::new(),
+                ..NetworkOverview::default()
             };
             overview.query_membership(&session, output)?.write_in_full(output)
         }
@@ -135,21 +134,15 @@ impl NetworkOverview {
         let mut nodes = Vec::new();
         for node in &devnet.nodes {
             nodes.push(NodeOverview {
-                slot: node.slot,
-                name: node.name.clone(),
-                address: node.address.clone(),
                 local: Some(node.clone()),
                 pid: node.process()?.map(|process| process.pid()),
-                status: None,
-                levels: None,
-                links: None,
+                ..NodeOverview::new(node.slot, &node.name, &node.address)
             });
         }
-        let with_pid = |peer: &DevnetPeer| Ok((peer.clone(), peer.files().process()?.map(|process| process.pid())));
         Ok(Self {
             network: devnet.genesis.network_id().to_string(),
             nodes,
-            peers: devnet.peers.iter().map(with_pid).collect::<Result<_, CliError>>()?,
+            peers: peers::all_in(&devnet.dir),
             witnesses: DevnetWitnesses::open(&devnet.dir),
             recoveries: Vec::new(),
         })
@@ -159,7 +152,7 @@ impl NetworkOverview {
     pub(super) fn add_remote(&mut self, nodes: &[Node]) {
         for node in nodes {
             if !self.nodes.iter().any(|known| known.slot == node.slot) {
-                self.nodes.push(NodeOverview::remote(node));
+                self.nodes.push(NodeOverview::new(node.slot, &node.name, &node.address));
             }
         }
     }
@@ -303,7 +296,7 @@ impl NetworkOverview {
             "nodes": nodes,
             "cut_links": connectivity.cut_links(),
             "recoveries": recoveries,
-            "archive_peers": Vec::from_iter(self.peers.iter().map(|(peer, pid)| peer.json(*pid))),
+            "archive_peers": self.peers,
             "witnesses": self.witnesses.witnesses,
             "feeder": self.witnesses.feeder,
         });
@@ -368,11 +361,11 @@ impl NetworkOverview {
 
 impl NodeOverview {
     /// A node that is not known to run on this machine.
-    fn remote(node: &Node) -> Self {
+    fn new(slot: Slot, name: &str, address: &str) -> Self {
         Self {
-            slot: node.slot,
-            name: node.name.clone(),
-            address: node.address.clone(),
+            slot,
+            name: name.to_owned(),
+            address: address.to_owned(),
             local: None,
             pid: None,
             status: None,
@@ -506,14 +499,8 @@ mod tests {
             accused: Vec::new(),
         };
         NodeOverview {
-            slot: status.slot,
-            name: status.name.clone(),
-            address: "127.0.0.1:7000".to_owned(),
-            local: None,
-            pid: None,
             status: Some(status),
-            levels: None,
-            links: None,
+            ..NodeOverview::new(Slot(2), "node2", "127.0.0.1:7000")
         }
     }
 

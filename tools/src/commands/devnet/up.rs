@@ -206,7 +206,7 @@ impl Up {
             }
             for daemon in DevnetWitnesses::open(&devnet.dir).all() {
                 // The ledger does not depend on its witnesses, nor they on each other.
-                match daemon.start(&devnet, timeout) {
+                match daemon.start_witness(&devnet, timeout) {
                     Ok(child) => children.extend(child),
                     Err(error) => output.note(format_args!("warning: {}", error.message)),
                 }
@@ -315,7 +315,7 @@ fn start_peers(
     let (lock, mut children) = (devnet.lock()?, Vec::new());
     for peer in &devnet.peers {
         if peer.files().process()?.is_none() {
-            children.push(peer.start(devnet, program)?);
+            children.push(peers::start(devnet, peer, program)?);
         }
     }
     drop(lock);

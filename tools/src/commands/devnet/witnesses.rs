@@ -2,9 +2,8 @@
 //!
 //! The policy file is written last. Until it exists, `network up --witnesses` can complete an interrupted attempt.
 
-use std::fs;
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -12,67 +11,31 @@ use quipu_crypto::key_file;
 use quipu_genesis::witness_policy;
 use quipu_ledger::witness::{Witness, WitnessPolicy};
 use quipu_node::witness;
-use serde::Serialize;
 
+use super::companion::Companion;
 use super::paths::Devnet;
-use super::peers::ADDRESS_FILE;
-use super::ports::ReservedPort;
-use super::process::{DaemonFiles, SpawnedNode, find_node_program};
+use super::process::{SpawnedNode, find_node_program};
 use crate::error::{CliError, ExitKind};
 use crate::session::{CLIENT_KEY_FILE, GENESIS_FILE};
 
 const POLICY_FILE: &str = "witnesses.toml";
 const FEEDER: &str = "feeder";
 
-/// A witness or the feeder.
-#[derive(Serialize)]
-pub(super) struct WitnessDaemon {
-    name: String,
-    /// Serves the metrics over TCP, and a witness's protocol over UDP.
-    address: String,
-    /// The process at the time when the directory was read.
-    pub(super) pid: Option<u32>,
-    #[serde(skip)]
-    dir: PathBuf,
-}
-
 /// The witnesses `witness1`, `witness2` and so on in a network's directory, and their feeder.
 #[derive(Default)]
 pub(super) struct DevnetWitnesses {
-    pub(super) witnesses: Vec<WitnessDaemon>,
-    pub(super) feeder: Option<WitnessDaemon>,
+    pub(super) witnesses: Vec<Companion>,
+    pub(super) feeder: Option<Companion>,
 }
 
-impl WitnessDaemon {
-    fn open(network: &Path, name: &str) -> Option<Self> {
-        let (name, dir) = (name.to_owned(), network.join(name));
-        let address = fs::read_to_string(dir.join(ADDRESS_FILE)).ok()?.trim().to_owned();
-        let mut daemon = Self {
-            name,
-            address,
-            pid: None,
-            dir,
-        };
-        daemon.pid = daemon.files().process().ok().flatten().map(|process| process.pid());
-        Some(daemon)
-    }
-
-    pub(super) fn files(&self) -> DaemonFiles {
-        let stem = self.dir.join(self.name.trim_end_matches(char::is_numeric));
-        DaemonFiles {
-            name: self.name.clone(),
-            log: stem.with_extension("log"),
-            pid: stem.with_extension("pid"),
-        }
-    }
-
-    /// Starts the process unless it is running, and waits until it listens. The process outlives this program.
-    pub(super) fn start(&self, devnet: &Devnet, timeout: Duration) -> Result<Option<SpawnedNode>, CliError> {
+impl Companion {
+    /// Starts a witness or the feeder unless it is running, and waits until it listens. It outlives this program.
+    pub(super) fn start_witness(&self, devnet: &Devnet, timeout: Duration) -> Result<Option<SpawnedNode>, CliError> {
         let (_lock, files, started) = (devnet.lock()?, self.files(), Instant::now());
         if files.process()?.is_some() {
             return Ok(None);
         }
-        let mut child = SpawnedNode::spawn(&mut self.command(&devnet.dir)?, &files.name, &files.log, &files.pid)?;
+        let mut child = SpawnedNode::spawn(&mut self.witness_command(&devnet.dir)?, &files)?;
         while started.elapsed() < timeout {
             std::thread::sleep(Duration::from_millis(20));
             child.exit_error().map_or(Ok(()), Err)?;
@@ -84,7 +47,7 @@ impl WitnessDaemon {
         Err(CliError::new(ExitKind::Unavailable, "not_ready", text).hint(format!("see {}", files.log.display())))
     }
 
-    fn command(&self, network: &Path) -> Result<Command, CliError> {
+    fn witness_command(&self, network: &Path) -> Result<Command, CliError> {
         let (key, address) = (network.join(CLIENT_KEY_FILE), self.address.as_str());
         if self.name == FEEDER {
             let mut command = Command::new(std::env::current_exe()?);
@@ -107,20 +70,16 @@ impl WitnessDaemon {
 
 impl DevnetWitnesses {
     pub(super) fn open(network: &Path) -> Self {
-        let witnesses = (1..=u8::MAX).map_while(|number| WitnessDaemon::open(network, &format!("witness{number}")));
+        let witnesses = (1..=u8::MAX).map_while(|number| Companion::open(network, &format!("witness{number}")));
         Self {
             witnesses: witnesses.collect(),
-            feeder: WitnessDaemon::open(network, FEEDER),
+            feeder: Companion::open(network, FEEDER),
         }
     }
 
     /// The witnesses, and then the feeder.
-    pub(super) fn all(&self) -> impl Iterator<Item = &WitnessDaemon> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Companion> {
         self.witnesses.iter().chain(&self.feeder)
-    }
-
-    pub(super) fn named(&self, name: &str) -> Option<&WitnessDaemon> {
-        self.all().find(|daemon| daemon.name == name)
     }
 
     /// The line of a network's status about its witnesses. It is empty if there are none.
@@ -167,14 +126,12 @@ pub(super) fn configure(devnet: &Devnet, count: u8) -> Result<(), CliError> {
     }
     let (mut ports, mut witnesses) = (Vec::new(), Vec::new());
     let mut address_of = |name: &str| -> Result<String, CliError> {
-        if let Some(daemon) = WitnessDaemon::open(&devnet.dir, name) {
+        if let Some(daemon) = Companion::open(&devnet.dir, name) {
             return Ok(daemon.address);
         }
-        let (dir, port) = (devnet.dir.join(name), ReservedPort::reserve()?);
+        let port = Companion::create(&devnet.dir, name)?;
         let address = port.address().to_string();
         ports.push(port);
-        fs::create_dir_all(&dir).map_err(|error| CliError::file(&dir, "create", &error))?;
-        quipu_genesis::file::create(&dir.join(ADDRESS_FILE), &format!("{address}\n"))?;
         Ok(address)
     };
     for name in (1..=count).map(|number| format!("witness{number}")) {
