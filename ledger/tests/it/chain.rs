@@ -1,6 +1,6 @@
 //! Fixture: a stored chain that three founding nodes write, execute and certify, with membership changes.
 
-use quipu_crypto::id::{Incarnation, Slot, Term, TransactionId};
+use quipu_crypto::id::{Height, Incarnation, Slot, Term, TransactionId};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::Certificate;
@@ -162,6 +162,12 @@ impl Chain {
     /// The receipt of a transaction that is certified.
     pub fn receipt(&self, id: TransactionId) -> Receipt {
         self.reaching(id, ReceiptOptions::default())
+    }
+
+    /// The receipt for a reader who trusts the block at `trusted`.
+    pub fn receipt_since(&self, id: TransactionId, trusted: Height) -> Receipt {
+        let since = Some(trusted);
+        self.reaching(id, ReceiptOptions { newest: false, since })
     }
 
     pub fn reaching(&self, id: TransactionId, reach: ReceiptOptions) -> Receipt {

@@ -16,8 +16,10 @@ use quipu_ledger::block::Block;
 use quipu_ledger::store::schema::{Family, height_key, meta};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::verify::{self, AuditFinding, FindingLocation, VerifyError, VerifyOptions};
+use quipu_testkit::files::edit;
 
 use crate::fixture;
+use crate::fixture::raw::put_record;
 
 fn cut_from(raw: &Raw, first: Height) {
     for height in first.get()..=TIP.get() {
@@ -194,9 +196,7 @@ fn files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
 }
 
 fn flip(path: &Path, at: usize) {
-    let mut bytes = std::fs::read(path).unwrap();
-    bytes[at] ^= 0x10;
-    std::fs::write(path, bytes).unwrap();
+    edit(path, |bytes| bytes[at] ^= 0x10);
 }
 
 #[test]
@@ -263,8 +263,7 @@ fn a_record_of_execution_where_nothing_was_executed_is_named() {
     let options = rocksdb::Options::default();
     let families = rocksdb::DB::list_cf(&options, copy.path()).unwrap();
     let db = rocksdb::DB::open_cf(&options, copy.path(), families).unwrap();
-    db.put_cf(db.cf_handle("state").unwrap(), b"\x07defaultkey", b"\x01\x00\x00")
-        .unwrap();
+    put_record(&db, Family::State, b"\x07defaultkey", b"\x01\x00\x00");
     drop(db);
     let report = verify::run(copy.path(), &block_0, VerifyOptions::default(), &mut |_| {}).unwrap();
     assert_eq!(report.findings[0].place, key("meta/executed"));

@@ -17,6 +17,7 @@ use quipu_ledger::verify::{self, FindingLocation, VerifyOptions, VerifyReport};
 use tempfile::TempDir;
 
 use crate::chain::with_newcomer;
+use crate::fixture::raw::{delete_record, open_db, put_record};
 use crate::fixture::*;
 use crate::python;
 
@@ -161,18 +162,12 @@ impl Chain {
     /// The same copy, in which the forger has left out the bodies below `below`, as if they had been pruned.
     fn pruned(&self, below: Height) -> VerifyReport {
         let dir = self.stored();
-        let families = Family::ALL.map(Family::name);
-        let database = rocksdb::DB::open_cf(&rocksdb::Options::default(), dir.path(), families).unwrap();
-        let family = |family: Family| database.cf_handle(family.name()).unwrap();
+        let database = open_db(dir.path());
         let headers = self.blocks.iter().map(Block::header);
         for header in headers.filter(|header| header.height < below && header.kind != BlockKind::Membership) {
-            database
-                .delete_cf(family(Family::Bodies), height_key(header.height))
-                .unwrap();
+            delete_record(&database, Family::Bodies, height_key(header.height));
         }
-        database
-            .put_cf(family(Family::Meta), meta::PRUNED, height_key(below))
-            .unwrap();
+        put_record(&database, Family::Meta, meta::PRUNED, height_key(below));
         drop(database);
         self.verified_at(dir.path())
     }

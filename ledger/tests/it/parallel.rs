@@ -68,11 +68,7 @@ fn transaction() -> impl Strategy<Value = TransactionPlan> {
 
 fn plans() -> impl Strategy<Value = Vec<BlockPlan>> {
     let block = (0_u64..3_000, proptest::collection::vec(transaction(), 0..60));
-    let block = block.prop_map(|(pause_ms, transactions)| BlockPlan {
-        pause_ms,
-        opening: false,
-        transactions,
-    });
+    let block = block.prop_map(|(pause_ms, transactions)| BlockPlan::new(pause_ms, transactions));
     proptest::collection::vec(block, 1..4)
 }
 

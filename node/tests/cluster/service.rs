@@ -151,60 +151,43 @@ async fn a_transaction_that_was_never_sent_is_impossible_after_its_expiry_on_an_
     );
 }
 
-#[test]
-fn what_was_executed_is_never_called_possible_by_a_node_that_has_yet_to_execute_it_again() {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_was_executed_is_never_called_possible_by_a_node_that_has_yet_to_execute_it_again() {
     let mut network = Processes::start(1);
     let (key, id) = (network.client_key.clone(), network.genesis.network_id());
     let transaction = put(&key, id, "key", "value");
-    let first = runtime.block_on(async {
-        let client = network.client();
-        // A chain that takes a while to execute again, the transaction at its end.
-        let mut load = tokio::task::JoinSet::new();
-        for number in 0..by_tier(2_000, 10_000) {
-            let (client, filler) = (client.clone(), put(&key, id, &number.to_string(), "filler"));
-            load.spawn(async move { client.submit(&filler, DEADLINE).await.unwrap() });
-        }
-        load.join_all().await;
-        let answer = client.submit(&transaction, DEADLINE).await.unwrap();
-        client.close().await;
-        answer
-    });
+    let client = network.client();
+    // A chain that takes a while to execute again, the transaction at its end.
+    let mut load = tokio::task::JoinSet::new();
+    for number in 0..by_tier(2_000, 10_000) {
+        let (client, filler) = (client.clone(), put(&key, id, &number.to_string(), "filler"));
+        load.spawn(async move { client.submit(&filler, DEADLINE).await.unwrap() });
+    }
+    load.join_all().await;
+    let first = client.submit(&transaction, DEADLINE).await.unwrap();
+    client.close().await;
     // What is derived was not flushed: the next start executes the chain again.
     network.kill(0);
     network.launch(0);
-    let again = runtime.block_on(async {
-        let client = network.client();
-        let expires_at = Some(transaction.body().expires_at);
-        let lookup = RequestBody::Lookup {
-            id: transaction.id(),
-            expires_at,
-        };
-        let answer = client.call(lookup, DEADLINE).await.unwrap();
-        client.close().await;
-        answer
-    });
+    let client = network.client();
+    let expires_at = Some(transaction.body().expires_at);
+    let lookup = RequestBody::Lookup {
+        id: transaction.id(),
+        expires_at,
+    };
+    let again = client.call(lookup, DEADLINE).await.unwrap();
+    client.close().await;
     assert_eq!(first, again);
 }
 
-#[test]
-fn a_second_start_on_a_directory_is_refused_and_a_stop_is_graceful() {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .unwrap();
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_start_on_a_directory_is_refused_and_a_stop_is_graceful() {
     let mut network = Processes::start(1);
-    runtime.block_on(async {
-        let client = network.client();
-        let transaction = network.put("key", "value");
-        client.submit(&transaction, DEADLINE).await.unwrap();
-        client.close().await;
-    });
+    let client = network.client();
+    let transaction = network.put("key", "value");
+    client.submit(&transaction, DEADLINE).await.unwrap();
+    client.close().await;
+
     let second = Command::new(env!("CARGO_BIN_EXE_quipu-node"))
         .args(["run", "--dir"])
         .arg(network.dir(0))

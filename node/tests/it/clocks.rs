@@ -12,8 +12,7 @@ const DAY: i64 = 86_400_000;
 
 /// Three nodes of which one follower is down: the leader, the other follower and the one that is down.
 fn one_down() -> (Cluster, usize, usize, usize) {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.run(1_000);
     let (follower, down) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.kill(down);
@@ -48,8 +47,7 @@ fn one_wrong_clock_stops_no_write_while_another_node_is_down() {
 #[test]
 fn clocks_that_jump_together_for_a_moment_are_not_used() {
     for nodes in [1, 3] {
-        let mut cluster = Cluster::start(nodes);
-        let leader = cluster.run_until_leader();
+        let (mut cluster, leader) = Cluster::with_leader(nodes);
         cluster.clocks_ahead.extend((0..nodes).map(|node| (node, DAY)));
         cluster.run(2_000);
         assert_writes_with_the_right_time(&mut cluster, leader);
@@ -144,8 +142,7 @@ fn certified_blocks_from_the_future_arrive_over_several_appends_or_pieces() {
 
 #[test]
 fn clients_get_one_empty_block_a_second_and_an_idle_chain_does_not_grow() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.run(1_000);
     let before = cluster.tip(leader);
     for _ in 0..100 {

@@ -23,8 +23,7 @@ use crate::cluster::Cluster;
 
 /// A network with a leader in the wrong hands, and the two others.
 fn three_with_a_liar() -> (Cluster, usize, [usize; 2]) {
-    let mut cluster = Cluster::start(3);
-    let liar = cluster.run_until_leader();
+    let (mut cluster, liar) = Cluster::with_leader(3);
     cluster.put(liar, "key", "value");
     cluster.run(1_000);
     cluster.lies = true;
@@ -160,8 +159,7 @@ fn a_leader_that_makes_two_blocks_for_one_place_is_named_and_the_others_go_on() 
 /// A forger cannot get another node accused without that node's key.
 #[test]
 fn a_forged_block_accuses_no_node() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let (forger, victim) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.put(leader, "key", "value");
     cluster.run(1_000);
@@ -332,8 +330,7 @@ fn a_leader_that_names_a_false_result_is_refused_and_proven_to_have_lied() {
 /// Also while writes go on, so that what is certified is always far ahead of what it has executed.
 #[test]
 fn a_node_whose_own_state_is_wrong_stops_with_both_results_and_the_block() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let (wrong, sound) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.wrong.insert(wrong);
     let ticket = cluster.put(leader, "key", "value");
@@ -376,8 +373,7 @@ fn a_node_whose_own_state_is_wrong_stops_with_both_results_and_the_block() {
 /// What a leader without a majority had others sign is given up lawfully, and they sign anew for the next one.
 #[test]
 fn signing_another_block_in_another_term_is_not_equivocation() {
-    let mut cluster = Cluster::start(5);
-    let former = cluster.run_until_leader();
+    let (mut cluster, former) = Cluster::with_leader(5);
     let others: Vec<usize> = (0..5).filter(|node| *node != former).collect();
     let (follower, majority) = (others[0], &others[1..]);
     cluster.run(1_000);

@@ -32,8 +32,7 @@ fn a_single_node_orders_executes_and_answers() {
 
 #[test]
 fn a_leader_whose_execution_is_behind_lets_the_next_block_grow_but_not_for_ever() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let (follower, before) = ((leader + 1) % 3, cluster.tip(leader));
     cluster.stall_execution(leader);
     let tickets: Vec<_> = (0..20).map(|_| cluster.put(follower, "key", "value")).collect();
@@ -116,8 +115,7 @@ fn an_idle_leader_names_what_was_executed_and_then_is_quiet() {
 
 #[test]
 fn what_a_killed_leader_acknowledged_is_on_the_others_and_waiting_clients_are_served_by_the_next() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let other = (leader + 1) % 3;
     let acknowledged = cluster.put(leader, "acknowledged", "1");
     cluster.run(500);
@@ -137,8 +135,7 @@ fn what_a_killed_leader_acknowledged_is_on_the_others_and_waiting_clients_are_se
 /// leader.
 #[test]
 fn a_stopping_leader_whose_order_is_lost_hands_over_to_another() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let mut others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
     others.sort_by_key(|node| cluster.slot(*node));
     // Of two that hold the same the first one gets the order.
@@ -150,8 +147,7 @@ fn a_stopping_leader_whose_order_is_lost_hands_over_to_another() {
 
 #[test]
 fn a_node_that_was_away_for_long_catches_up_from_its_peers_blocks() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let away = (leader + 1) % 3;
     cluster.kill(away);
     for n in 0..200 {
@@ -165,8 +161,7 @@ fn a_node_that_was_away_for_long_catches_up_from_its_peers_blocks() {
 
 #[test]
 fn a_linearizable_read_on_any_node_sees_what_was_acknowledged_before() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     for node in 0..3 {
         let ticket = cluster.put(leader, "key", &node.to_string());
         cluster.run(300);
@@ -180,8 +175,7 @@ fn a_linearizable_read_on_any_node_sees_what_was_acknowledged_before() {
 
 #[test]
 fn a_follower_asks_once_for_all_reads_that_wait_and_again_where_that_gets_lost() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let follower = (leader + 1) % 3;
     cluster.cut(leader, follower);
     let reads: Vec<_> = (0..10).map(|_| cluster.read(follower)).collect();
@@ -194,8 +188,7 @@ fn a_follower_asks_once_for_all_reads_that_wait_and_again_where_that_gets_lost()
 
 /// Three nodes, ten blocks, and a follower whose executor stands still: its gate holds blocks back.
 fn with_a_follower_that_does_not_execute() -> (Cluster, usize, usize, usize) {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.stall_execution(slow);
     for n in 0..10 {
@@ -261,8 +254,7 @@ fn a_follower_that_looked_at_more_blocks_than_it_remembers_still_knows_where_its
 /// Regression: a node stopped catching up after it had evicted the block at which the leader's chain meets its own.
 #[test]
 fn a_node_that_looked_at_more_blocks_than_it_remembers_is_brought_up_from_where_the_leader_meets_its_chain() {
-    let mut cluster = Cluster::start(3);
-    let deposed = cluster.run_until_leader();
+    let (mut cluster, deposed) = Cluster::with_leader(3);
     let (next, other) = ((deposed + 1) % 3, (deposed + 2) % 3);
     cluster.put(deposed, "before", "1");
     cluster.run(500);
@@ -366,8 +358,7 @@ fn an_append_with_an_evicted_parent_does_not_skip_blocks_that_are_only_cached() 
 /// Regression: a late notification of a closed session replaced the live session.
 #[test]
 fn an_ended_session_that_is_heard_of_late_takes_no_place_from_the_one_that_lives() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let follower = (leader + 1) % 3;
     cluster.hear_of_an_ended_session(follower, leader);
     let ticket = cluster.put(follower, "key", "value");
@@ -379,8 +370,7 @@ fn an_ended_session_that_is_heard_of_late_takes_no_place_from_the_one_that_lives
 /// saw stale state.
 #[test]
 fn an_answer_to_an_earlier_process_confirms_no_read() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let follower = (leader + 1) % 3;
     cluster.cut(follower, leader);
     let ticket = cluster.read(follower);
@@ -394,8 +384,7 @@ fn an_answer_to_an_earlier_process_confirms_no_read() {
 /// others waited forever.
 #[test]
 fn a_node_that_removed_itself_and_alone_can_win_hands_over_to_those_who_stay() {
-    let mut cluster = Cluster::start(2);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(2);
     let stays = 1 - leader;
     cluster.run(1_000);
     cluster.ask_to_remove(leader, leader);

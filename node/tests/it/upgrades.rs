@@ -14,8 +14,7 @@ const NOT_CONNECTED: &str = "not connected (start or remove)";
 
 /// A cluster of three, with its leader and its two followers.
 fn three() -> (Cluster, [usize; 3]) {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (cluster, leader) = Cluster::with_leader(3);
     (cluster, [leader, (leader + 1) % 3, (leader + 2) % 3])
 }
 

@@ -6,10 +6,11 @@
 //!
 //! [`S3Server`] is the S3 server that the tests of several crates start, and a [`Relay`] cuts an upload to it.
 //! [`PostgresServer`] is their SQL database. [`reserve_address`] gives a test a port that stays its own.
-//! [`http`] is the HTTP client of tests and benchmarks.
+//! [`http`] is the HTTP client of tests and benchmarks, and [`files`] lists, copies and edits their files.
 #![forbid(unsafe_code)]
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
 
+pub mod files;
 pub mod http;
 mod ports;
 mod postgres;
@@ -80,6 +81,18 @@ pub fn find_program(name: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH")?;
     let mut files = env::split_paths(&path).map(|folder| folder.join(name));
     files.find(|file| file.is_file())
+}
+
+/// Runs a program with arguments, and returns whether it exists and succeeds. If not, the test is recorded as skipped
+/// for `reason`; see [`skip`].
+#[track_caller]
+pub fn can_run(program: &str, arguments: &[&str], reason: &str) -> bool {
+    let output = std::process::Command::new(program).args(arguments).output();
+    let succeeds = output.is_ok_and(|output| output.status.success());
+    if !succeeds {
+        skip(reason);
+    }
+    succeeds
 }
 
 /// Finds a browser. The headless shell needs about a third less CPU time than Chromium.

@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::store::Store;
+use quipu_testkit::files::{copy_dir, edit};
 use quipu_testkit::{Relay, S3Server, wait_until};
 use serde_json::{Value, json};
 
@@ -51,16 +52,11 @@ fn block_of(status: &Value) -> String {
 }
 
 fn copy_archive(network: &Network, from: &str, to: &str) {
-    fs::create_dir(network.path(to)).unwrap();
-    for entry in fs::read_dir(network.path(from)).unwrap().map(Result::unwrap) {
-        fs::copy(entry.path(), network.path(to).join(entry.file_name())).unwrap();
-    }
+    copy_dir(&network.path(from), &network.path(to));
 }
 
 fn flip_byte(network: &Network, file: &str, position: usize) {
-    let mut bytes = network.read(file);
-    bytes[position] ^= 1;
-    network.write(file, bytes);
+    edit(network.path(file), |bytes| bytes[position] ^= 1);
 }
 
 #[test]
@@ -253,9 +249,7 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
 
     // An archive inside a node's directory does not stand in for the node's store.
     network.run("archive create sound --to node1").expect(2);
-    for entry in fs::read_dir(network.path("sound")).unwrap().map(Result::unwrap) {
-        fs::copy(entry.path(), network.path("node1").join(entry.file_name())).unwrap();
-    }
+    copy_archive(&network, "sound", "node1");
     fs::remove_file(network.path("node1/data/CURRENT")).unwrap();
     verify(&network, "node1").expect(3);
 }

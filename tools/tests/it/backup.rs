@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use quipu_testkit::files::names;
 use quipu_testkit::{by_tier, wait_until};
 use serde_json::Value;
 
@@ -20,16 +21,6 @@ impl Network {
         let to = ["--genesis", "genesis.toml", "--address", "127.0.0.1:9"];
         self.quipu(&[&["backup", "restore", backup, dir], &to[..]].concat())
     }
-}
-
-/// The names in a folder, in order.
-fn names(dir: &Path) -> Vec<String> {
-    let entries = fs::read_dir(dir).unwrap();
-    let mut names: Vec<String> = entries
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .collect();
-    names.sort();
-    names
 }
 
 fn back_up_a_follower_and_the_leader(network: &Network) -> [Value; 2] {
@@ -71,7 +62,7 @@ fn a_backup_under_load_is_sound_and_becomes_a_node_with_a_new_identity() {
         .restore(&text(&backups[0]["backup"]), "elsewhere/spare")
         .expect(0)
         .json();
-    assert_eq!(names(&network.path("elsewhere")), ["spare"]);
+    assert_eq!(names(network.path("elsewhere")), ["spare"]);
     let report = network
         .quipu(&["verify", "elsewhere/spare", "--genesis", "genesis.toml"])
         .expect(0)

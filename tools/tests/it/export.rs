@@ -1,8 +1,8 @@
 //! Export of a real network's chain: writing the file, reading it with other programs, verifying it and importing it.
 
-use std::fs;
 use std::process::Stdio;
 
+use quipu_testkit::files::names;
 use serde_json::{Value, json};
 
 use crate::run::daemon::{self, free_address};
@@ -29,13 +29,6 @@ fn a_chain_is_exported_verified_and_imported() {
 impl Network {
     fn verify(&self, what: &str) -> CommandOutput {
         self.quipu(&["verify", what, "--genesis", "genesis.toml"])
-    }
-
-    fn there(&self) -> Vec<String> {
-        let entries = fs::read_dir(self.dir()).unwrap();
-        entries
-            .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-            .collect()
     }
 }
 
@@ -71,8 +64,7 @@ fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing(network: &Network) 
     let nothing = network.quipu(&["export", "genesis.toml", "--out", "other"]).expect(1);
     assert_eq!(nothing.error().0, "no_store");
     assert!(
-        network
-            .there()
+        names(network.dir())
             .iter()
             .all(|name| !name.contains("other") && !name.contains("unfinished"))
     );
@@ -139,7 +131,10 @@ fn an_export_is_verified_as_it_is_and_nothing_is_made_of_a_false_one(network: &N
         let refused = network.quipu(&import).expect(3);
         assert_eq!(refused.error().0, "verification_failed");
         assert_eq!(refused.json()["ok"], false, "what was found is told");
-        assert!(network.there().iter().all(|name| !name.contains("imported")), "{file}");
+        assert!(
+            names(network.dir()).iter().all(|name| !name.contains("imported")),
+            "{file}"
+        );
     }
     let (code, message) = network.verify("lines").expect(3).error();
     assert!(code == "not_an_export" && message.contains("ndjson"), "{message}");

@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use quipu_testkit::files::paths;
 use quipu_testkit::wait_until;
 
 use crate::run::daemon::daemon;
@@ -79,9 +80,7 @@ fn a_volume_behind_a_symlink_is_filled_and_keeps_its_owner_and_mode(network: &Ne
         said(&mut command(network, &words)).expect(0);
         assert_eq!(identity(&volume), before, "{words:?}");
         assert!(network.path("link").is_symlink() && volume.join("lost+found").is_dir());
-        let data = fs::read_dir(volume.join("data"))
-            .unwrap()
-            .map(|entry| entry.unwrap().path());
+        let data = paths(volume.join("data")).into_iter();
         for path in data.chain([volume.join(marker), volume.join("data")]) {
             assert_eq!(identity(&path).1, before.1, "the owner of {}", path.display());
         }

@@ -1,5 +1,6 @@
 //! Receipts and evidence from a real network, verified offline with only the genesis.
 
+use quipu_testkit::files::edit;
 use serde_json::{Value, json};
 
 use crate::lie;
@@ -140,9 +141,7 @@ fn verify_receipts(parties: &Parties, receipts: Receipts) {
     assert_eq!(why_not("put", &["--trust", &trust]), "not_proven");
     assert_eq!(why_not("trusting", &[]), "not_proven");
     let path = parties.reader.path().join("put");
-    let mut bytes = std::fs::read(&path).unwrap();
-    bytes[100] ^= 1;
-    std::fs::write(&path, bytes).unwrap();
+    edit(&path, |bytes| bytes[100] ^= 1);
     assert_eq!(why_not("put", &[]), "false_receipt");
     assert_eq!(why_not("genesis.toml", &[]), "false_receipt");
 }
@@ -241,8 +240,6 @@ fn verify_state_proofs(parties: &Parties) {
     assert_eq!(verify("before", &["--max-age", "1h"]).expect(3).error().0, "not_proven");
     assert_eq!(parties.verify("now", &[]).expect(3).error().0, "false_receipt");
     let path = parties.reader.path().join("now");
-    let mut bytes = std::fs::read(&path).unwrap();
-    bytes[100] ^= 1;
-    std::fs::write(&path, bytes).unwrap();
+    edit(&path, |bytes| bytes[100] ^= 1);
     assert_eq!(verify("now", &[]).expect(3).error().0, "false_proof");
 }

@@ -12,13 +12,8 @@ use crate::run::{text, words};
 /// A Paxos network whose first node has an archive in its own directory.
 fn archiving_network(nodes: u32) -> Network {
     let network = Network::created(nodes);
-    let file = network.path("node1/node.toml");
     fs::create_dir(network.path("node1/cold")).unwrap();
-    fs::write(
-        &file,
-        fs::read_to_string(&file).unwrap() + "[archive]\nplace = 'cold'\n",
-    )
-    .unwrap();
+    network.configure("node1", |config| config + "[archive]\nplace = 'cold'\n");
     network.ok("network up --detach --engine paxos");
     network
 }

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use quipu_testkit::files::edit;
+
 use crate::lie;
 use crate::run::network::Network;
 use crate::run::web::python_is_there;
@@ -126,9 +128,7 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
     network.expect_every_change_found("proof", "past", 24);
     // The key that was asked for is the reader's own word; but it must be one.
     let path = network.path("nothing");
-    let mut absent = std::fs::read(&path).unwrap();
-    absent[3] ^= 0x40;
-    std::fs::write(&path, absent).unwrap();
+    edit(&path, |absent| absent[3] ^= 0x40);
     network.verify_py(&["proof", "nothing"]).expect(3);
 }
 

@@ -1,10 +1,10 @@
 //! Fixture: a network for HTTP clients, whose last node requires a token. Also checks that the clients' runtimes are
 //! installed.
 
-use std::fs::File;
-use std::io::Write as _;
 use std::path::Path;
 use std::process::Command;
+
+use quipu_testkit::can_run;
 
 use super::network::{Network, listed};
 use super::text;
@@ -26,12 +26,8 @@ impl Web {
         let token = format!("[[http.tokens]]\nname = \"tests\"\nsha256 = \"{TOKEN_SHA256}\"");
         for (node, more) in [("node1", ""), ("node2", ""), ("node3", &token)] {
             // No test waits for an election, and fewer heartbeats save a third of an idle node's CPU time.
-            let config = File::options().append(true).open(network.path(node).join("node.toml"));
-            writeln!(
-                config.unwrap(),
-                "\n[timing]\nelection_ms = 1000\nheartbeat_ms = 250\n{more}"
-            )
-            .unwrap();
+            let timing = "[timing]\nelection_ms = 1000\nheartbeat_ms = 250";
+            network.configure(node, |config| format!("{config}\n{timing}\n{more}\n"));
         }
         let up = network.ok("network up --detach");
         let nodes: Vec<String> = listed(&up).iter().map(|node| text(&node["http"])).collect();
@@ -80,32 +76,27 @@ pub(crate) fn compile_client() {
 
 /// Python, with the packages that programs in it need.
 pub(crate) fn python_is_there() -> bool {
-    python_runs("import tomllib, blake3, cryptography")
-        || missing("python3 of 3.11 or later with blake3 and cryptography")
+    python_imports("tomllib, blake3, cryptography")
 }
 
 /// Python, with what it takes to build, install and type-check the client's package.
 pub(crate) fn python_build_tools_are_there() -> bool {
-    python_is_there() && (python_runs("import pip, hatchling, mypy") || missing("pip, hatchling and mypy"))
+    python_is_there() && python_imports("pip, hatchling, mypy")
 }
 
-fn python_runs(program: &str) -> bool {
-    let output = Command::new("python3").args(["-c", program]).output();
-    output.is_ok_and(|output| output.status.success())
+fn python_imports(modules: &str) -> bool {
+    let reason = format!("no Python 3.11 or later with {modules}");
+    can_run("python3", &["-c", &format!("import {modules}")], &reason)
 }
 
 /// Node.js, with the packages that stand beside the lock file in a folder below `tools/`.
 pub(crate) fn node_js_is_there(folder: &str) -> bool {
     let packages = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder).join("node_modules");
-    let mut node = Command::new("node");
-    node.args(["-e", "process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)"]);
-    let is_new = node.output().is_ok_and(|output| output.status.success());
-    let is_there = is_new && quipu_testkit::find_program("npm").is_some() && packages.is_dir();
-    is_there || missing("Node.js of 20 or later with the packages of its lock files")
-}
-
-/// Counts the test as skipped, or fails it under CI. Always false.
-fn missing(what: &str) -> bool {
-    quipu_testkit::skip(&format!("no {what}"));
-    false
+    let reason = "no Node.js of 20 or later with the packages of its lock files";
+    if quipu_testkit::find_program("npm").is_none() || !packages.is_dir() {
+        quipu_testkit::skip(reason);
+        return false;
+    }
+    let is_new = "process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)";
+    can_run("node", &["-e", is_new], reason)
 }

@@ -194,6 +194,29 @@ pub struct BlockPlan {
     pub transactions: Vec<TransactionPlan>,
 }
 
+impl BlockPlan {
+    pub fn new(pause_ms: u64, transactions: Vec<TransactionPlan>) -> Self {
+        Self {
+            pause_ms,
+            opening: false,
+            transactions,
+        }
+    }
+
+    /// A block with one transaction.
+    pub fn single(sender: u8, operations: Vec<Operation>) -> Self {
+        let lifetime_ms = 1000;
+        Self::new(
+            1,
+            vec![TransactionPlan::New {
+                sender,
+                lifetime_ms,
+                operations,
+            }],
+        )
+    }
+}
+
 #[derive(Clone, Debug)]
 pub enum TransactionPlan {
     New {

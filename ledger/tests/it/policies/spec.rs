@@ -14,6 +14,7 @@ use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::membership::Grant;
 use quipu_ledger::policy::Policy;
 use quipu_ledger::result::{Outcome, Reason};
+use quipu_testkit::can_run;
 use serde_json::json;
 
 use super::chain::{ALICE, BOB, CAROL, STRANGER, account, member};
@@ -30,13 +31,8 @@ pub fn python(script: &str) -> Command {
 }
 
 pub fn has_python() -> bool {
-    let mut python = Command::new("python3");
-    python.args(["-P", "-c", "import blake3, cryptography"]);
-    let is_there = python.output().is_ok_and(|output| output.status.success());
-    if !is_there {
-        quipu_testkit::skip("no Python 3.11 or later with blake3 and cryptography");
-    }
-    is_there
+    let reason = "no Python 3.11 or later with blake3 and cryptography";
+    can_run("python3", &["-P", "-c", "import blake3, cryptography"], reason)
 }
 
 /// Runs `verify.py export`, checks its exit code, and returns what it printed.

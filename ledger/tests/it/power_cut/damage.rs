@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::store::{OpenError, Store};
+use quipu_testkit::files::with_extension;
 
 use super::check::{self, Reference};
 use super::disk::Image;
@@ -62,10 +63,7 @@ fn perform(script: &Script, dir: &Path) -> (Running, Vec<(u64, usize)>) {
     for number in 1..=script::LENGTH {
         running = script::perform(script, number, running, false).unwrap();
         // The youngest one: the others are about to go.
-        let logs = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-        let youngest = logs
-            .filter(|path| path.extension().is_some_and(|ending| ending == "log"))
-            .max();
+        let youngest = with_extension(dir, "log").pop();
         let length = fs::metadata(youngest.unwrap()).unwrap().len();
         lengths.push((length, number));
         if length > LONG && number > script::LENGTH / 2 {

@@ -1,9 +1,8 @@
 //! Verification of receipts and evidence by a light client.
 
-use crate::chain;
+use crate::{chain, fixture, lies};
 mod evidence;
 mod forgery;
-use crate::{fixture, lies};
 mod rewritten;
 mod way;
 
@@ -116,13 +115,7 @@ fn examples(chain: &mut Chain) -> Vec<(Receipt, VerifyPolicy)> {
     let changed = chain.reaching(id, NEWEST);
     chain.change(with_newcomer(4), &by(&[0, 1]));
     let id = chain.put(&by(&[1, 4]));
-    let since = chain.reaching(
-        id,
-        ReceiptOptions {
-            newest: false,
-            since: Some(trusted.height),
-        },
-    );
+    let since = chain.receipt_since(id, trusted.height);
     assert_eq!(
         (changed.certification.steps.len(), since.certification.steps.len()),
         (1, 1)
@@ -239,13 +232,7 @@ fn a_reader_gets_what_it_demands_or_hears_why_not() {
     let trust = Some((trusted.height, trusted.hash));
     let refused = judge(&newest, trust, None).unwrap_err();
     assert!(matches!(refused, ReceiptError::NotShown { .. }) && !refused.is_invalid());
-    let since = chain.reaching(
-        id,
-        ReceiptOptions {
-            newest: false,
-            since: Some(trusted.height),
-        },
-    );
+    let since = chain.receipt_since(id, trusted.height);
     assert_eq!(
         (judge(&since, trust, None), since.certification.steps.len()),
         (Ok(()), 0)

@@ -5,7 +5,6 @@ use quipu_crypto::key::SecretKey;
 use quipu_crypto::merkle;
 use quipu_ledger::evidence::Misbehaviour;
 use quipu_ledger::membership::{Member, Membership};
-use quipu_ledger::prover::ReceiptOptions;
 use quipu_ledger::receipt::{MembershipAnchor, Receipt, ReceiptError, VerifyPolicy, VoterSetTransition};
 use quipu_ledger::{codec, rules};
 
@@ -99,10 +98,7 @@ fn former_voters_cannot_deceive_a_verifier_that_knows_a_later_block() {
     let known = honest.tip.id().height;
     let id = honest.put(&by(&[4, 5]));
     let demands = trusting(&honest, known);
-    let since = |chain: &Chain, id| {
-        let since = Some(known);
-        chain.reaching(id, ReceiptOptions { newest: false, since })
-    };
+    let since = |chain: &Chain, id| chain.receipt_since(id, known);
     let told = since(&honest, id).verify(&honest.genesis, &demands);
     assert!(told.is_ok(), "{told:?}");
 

@@ -13,6 +13,7 @@ use quipu_ledger::store::schema::{encode_state_value, height_key, meta};
 
 use super::chain::{Chain, by, with_newcomer};
 use super::*;
+use crate::fixture::raw::{delete_record, open_db};
 use crate::generated::names::prefix_query;
 
 #[test]
@@ -106,8 +107,7 @@ fn after_every_interruption_it_goes_on_with_what_is_there() {
 
 /// Changes a stored value below the eyes of the store.
 fn change(dir: &Path, family: Family, pick: impl Fn(&[u8]) -> bool) {
-    let families = Family::ALL.map(Family::name);
-    let database = rocksdb::DB::open_cf(&rocksdb::Options::default(), dir, families).unwrap();
+    let database = open_db(dir);
     let handle = database.cf_handle(family.name()).unwrap();
     let records = database
         .iterator_cf(handle, rocksdb::IteratorMode::Start)
@@ -150,11 +150,8 @@ fn a_copy_with_a_gap_is_verified_as_far_as_it_goes_and_says_what_is_open() {
     }
     // A body that the copy should have.
     let copy = raw::copy_of(&newcomer.data());
-    let families = Family::ALL.map(Family::name);
-    let database = rocksdb::DB::open_cf(&rocksdb::Options::default(), copy.path(), families).unwrap();
-    database
-        .delete_cf(database.cf_handle("bodies").unwrap(), height_key(above))
-        .unwrap();
+    let database = open_db(copy.path());
+    delete_record(&database, Family::Bodies, height_key(above));
     drop(database);
     assert_eq!(report(copy.path()).findings[0].kind, "truncated");
 }

@@ -10,6 +10,7 @@ use quipu_ledger::block::Block;
 use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{LogChange, OnDisk, Store, StoreError, StoreOptions, schema};
 use quipu_ledger::verify::{self, VerifyError, VerifyOptions, VerifyReport};
+use quipu_testkit::files::{edit, with_extension};
 
 use super::{open, small};
 use crate::aged;
@@ -61,8 +62,7 @@ fn the_number_of_tables_does_not_grow_with_the_flushes_and_bodies_are_not_rewrit
     let blocks = aged::chain(quipu_testkit::by_tier(80, 400), 5_000);
     let store = aged::write(dir.path(), &blocks[..4], 1, &eager());
     // Only the names: the open store deletes tables and logs meanwhile.
-    let mut blobs = Vec::from_iter(fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()));
-    blobs.retain(|path| path.extension().is_some_and(|extension| extension == "blob"));
+    let blobs = with_extension(dir.path(), "blob");
     // The scrubber's view, whose tables are about to be compacted away.
     let tables = store.tables(scratch.path()).unwrap();
     aged::extend(&store, &blocks[4..], 1);
@@ -147,9 +147,7 @@ fn compaction_goes_around_a_damaged_table_before_and_after_its_repair() {
         .find(|table| table.column_family_name == "bodies")
         .unwrap();
     let table = dir.path().join(table.name.trim_start_matches('/'));
-    let mut bytes = fs::read(&table).unwrap();
-    bytes[200] ^= 1;
-    fs::write(&table, bytes).unwrap();
+    edit(&table, |bytes| bytes[200] ^= 1);
 
     // Executing needs the genesis, which is in the damaged table: only the log grows.
     let store = Store::open_with(dir.path(), &eager()).unwrap();

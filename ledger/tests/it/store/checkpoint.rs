@@ -9,7 +9,7 @@ use quipu_ledger::store::schema::{Family, PeerWatermarkRecord, SignedRecord, Vot
 use quipu_ledger::store::{Executor, LogChange, Store};
 
 use super::crash::{chain, number, tiny};
-use super::{append, assert_equal, create};
+use super::{append, assert_equal, create, execute};
 use crate::model::Model;
 
 #[test]
@@ -70,10 +70,7 @@ fn a_renewed_copy_has_promised_nothing_and_keeps_the_chain() {
     let (_, blocks) = chain();
     let store = create(&dir.path().join("store"), &blocks[0]);
     store.write_log(&append(&blocks[1..60]), true).unwrap();
-    let mut executor = Executor::open(&store).unwrap();
-    for block in &blocks[1..50] {
-        executor.execute(block).unwrap();
-    }
+    let _executor = execute(&store, &blocks[1..50]);
     let tip = store.tip();
     let promise = PeerWatermarkRecord {
         start: 3,

@@ -7,10 +7,10 @@ use quipu_ledger::block::{Block, HEADER_VERSION};
 use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{BlockCorruption, Executor, LogChange, RecordCorruption, Store, StoreError, schema};
 
-use super::{append, create, open};
-use crate::fixture::raw::{Raw, copy_of};
+use super::{append, create, execute, open, with_log};
+use crate::fixture::raw::{Raw, change_record, copy_of, delete_record, get_record, open_db, put_record};
 use crate::fixture::{self, put};
-use crate::model::{self, BlockPlan, TransactionPlan};
+use crate::model::{self, BlockPlan};
 
 fn chain() -> Vec<Block> {
     chain_in(HEADER_VERSION)
@@ -18,15 +18,7 @@ fn chain() -> Vec<Block> {
 
 /// Writes one key three times.
 fn chain_in(format: u8) -> Vec<Block> {
-    let plan = |value: &str| BlockPlan {
-        pause_ms: 1,
-        opening: false,
-        transactions: vec![TransactionPlan::New {
-            sender: 0,
-            lifetime_ms: 1000,
-            operations: vec![put("default", "key", value)],
-        }],
-    };
+    let plan = |value: &str| BlockPlan::single(0, vec![put("default", "key", value)]);
     // Longer than what is kept in tables, so that some bodies lie in blob files.
     let long = "x".repeat(9_000);
     model::chain_in(
@@ -37,19 +29,12 @@ fn chain_in(format: u8) -> Vec<Block> {
     .1
 }
 
-pub(crate) fn raw(dir: &Path) -> rocksdb::DB {
-    let settings = rocksdb::Options::default();
-    rocksdb::DB::open_cf(&settings, dir, Family::ALL.map(Family::name)).unwrap()
-}
-
 /// The damage of block 3 after `change` to the raw database.
 fn damage(change: impl FnOnce(&rocksdb::DB)) -> BlockCorruption {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain();
-    let store = create(dir.path(), &blocks[0]);
-    store.write_log(&append(&blocks[1..]), true).unwrap();
-    drop(store);
-    let database = raw(dir.path());
+    drop(with_log(dir.path(), &blocks));
+    let database = open_db(dir.path());
     change(&database);
     drop(database);
     let store = open(dir.path());
@@ -66,19 +51,11 @@ fn damage(change: impl FnOnce(&rocksdb::DB)) -> BlockCorruption {
     }
 }
 
-pub(crate) fn change(database: &rocksdb::DB, family: Family, height: u64, change: impl FnOnce(&mut Vec<u8>)) {
-    let handle = database.cf_handle(family.name()).unwrap();
-    let key = schema::height_key(Height(height));
-    let mut value = database.get_cf(handle, key).unwrap().unwrap();
-    change(&mut value);
-    database.put_cf(handle, key, value).unwrap();
-}
-
 #[test]
 fn a_flipped_byte_anywhere_in_a_body_is_found() {
     let length = chain()[3].body_bytes().len();
     for at in [0, 1, 40, length / 2, length - 1] {
-        let found = damage(|database| change(database, Family::Bodies, 3, |body| body[at] ^= 1));
+        let found = damage(|database| change_record(database, Family::Bodies, 3, |body| body[at] ^= 1));
         assert!(matches!(found, BlockCorruption::Block(_)), "{at}: {found}");
     }
 }
@@ -87,7 +64,7 @@ fn a_flipped_byte_anywhere_in_a_body_is_found() {
 fn a_flipped_byte_anywhere_in_a_header_is_found() {
     // Not within the signature (bytes 33 to 97): the hash does not cover it, the proposer's key does.
     for at in [0, 31, 99, 120, 160, 200, 300] {
-        let found = damage(|database| change(database, Family::Headers, 3, |header| header[at] ^= 1));
+        let found = damage(|database| change_record(database, Family::Headers, 3, |header| header[at] ^= 1));
         assert!(
             matches!(found, BlockCorruption::Hash | BlockCorruption::Record(_)),
             "{at}: {found}"
@@ -99,17 +76,15 @@ fn a_flipped_byte_anywhere_in_a_header_is_found() {
 fn what_is_missing_or_elsewhere_is_found() {
     let remove = |family: Family| {
         move |database: &rocksdb::DB| {
-            let handle = database.cf_handle(family.name()).unwrap();
-            database.delete_cf(handle, schema::height_key(Height(3))).unwrap();
+            delete_record(database, family, schema::height_key(Height(3)));
         }
     };
     assert_eq!(damage(remove(Family::Bodies)), BlockCorruption::NoBody);
     assert_eq!(damage(remove(Family::Headers)), BlockCorruption::NoHeader);
     let take = |family: Family| {
         move |database: &rocksdb::DB| {
-            let handle = database.cf_handle(family.name()).unwrap();
-            let other = database.get_cf(handle, schema::height_key(Height(2))).unwrap().unwrap();
-            change(database, family, 3, |value| *value = other);
+            let other = get_record(database, family, schema::height_key(Height(2)));
+            change_record(database, family, 3, |value| *value = other);
         }
     };
     assert!(matches!(damage(take(Family::Bodies)), BlockCorruption::Block(_)));
@@ -119,40 +94,25 @@ fn what_is_missing_or_elsewhere_is_found() {
 /// A block of a branch that was cut off is sound in itself; the one above it tells.
 #[test]
 fn a_block_left_from_before_is_found_at_every_height_below_the_tip() {
-    let plan = |pause_ms| BlockPlan {
-        pause_ms,
-        opening: false,
-        transactions: Vec::new(),
-    };
+    let plan = |pause_ms| BlockPlan::new(pause_ms, Vec::new());
     let branch = |pause_ms| model::chain(&[plan(1), plan(pause_ms), plan(pause_ms), plan(pause_ms)]).1;
     let (old, new) = (branch(1), branch(2));
     assert_eq!(old[2], new[2]);
     for stale in 3..=5_u64 {
         let dir = tempfile::tempdir().unwrap();
-        let store = create(dir.path(), &old[0]);
-        store.write_log(&append(&old[1..]), true).unwrap();
-        drop(store);
-        let database = raw(dir.path());
+        drop(with_log(dir.path(), &old));
+        let database = open_db(dir.path());
         let key = schema::height_key(Height(stale));
-        let left = [Family::Headers, Family::Bodies].map(|family| {
-            (
-                family,
-                database
-                    .get_cf(database.cf_handle(family.name()).unwrap(), key)
-                    .unwrap(),
-            )
-        });
+        let left = [Family::Headers, Family::Bodies].map(|family| (family, get_record(&database, family, key)));
         drop(database);
         let store = open(dir.path());
         let mut changes = vec![LogChange::Truncate { from: Height(3) }];
         changes.extend(append(&new[3..]));
         store.write_log(&changes, true).unwrap();
         drop(store);
-        let database = raw(dir.path());
+        let database = open_db(dir.path());
         for (family, value) in left {
-            database
-                .put_cf(database.cf_handle(family.name()).unwrap(), key, value.unwrap())
-                .unwrap();
+            put_record(&database, family, key, value);
         }
         drop(database);
 
@@ -181,9 +141,7 @@ fn a_damaged_tip_is_named_when_the_store_is_opened() {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain();
     drop(create(dir.path(), &blocks[0]));
-    let database = raw(dir.path());
-    change(&database, Family::Headers, 0, |header| header[150] ^= 1);
-    drop(database);
+    change_record(&open_db(dir.path()), Family::Headers, 0, |header| header[150] ^= 1);
     let error = Store::open(dir.path()).err().unwrap().to_string();
     assert!(error.starts_with("block 0 is damaged"), "{error}");
 }
@@ -192,12 +150,8 @@ fn a_damaged_tip_is_named_when_the_store_is_opened() {
 fn overwriting(format: u8, damaged: impl Fn(&Path) -> Raw) -> Option<(&'static str, RecordCorruption)> {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain_in(format);
-    let store = create(dir.path(), &blocks[0]);
-    store.write_log(&append(&blocks[1..]), true).unwrap();
-    let mut executor = Executor::open(&store).unwrap();
-    for block in &blocks[1..3] {
-        executor.execute(block).unwrap();
-    }
+    let store = with_log(dir.path(), &blocks);
+    let mut executor = execute(&store, &blocks[1..3]);
     store.flush().unwrap();
     let copy = damaged(copy_of(dir.path()).path()).into_dir();
     let expected = executor.execute(&blocks[3]).unwrap().executed;

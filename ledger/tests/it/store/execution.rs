@@ -9,7 +9,8 @@ use quipu_ledger::operation::{Condition, Namespace};
 use quipu_ledger::rules;
 use quipu_ledger::store::{ExecutionPool, Executor, Store, StoreError, schema};
 
-use super::{append, assert_equal, create, open, small};
+use super::{append, assert_equal, create, open, small, with_log};
+use crate::fixture::raw::{open_db, put_record};
 use crate::fixture::{self, put};
 use crate::model::{self, Model};
 
@@ -121,8 +122,7 @@ proptest! {
     fn a_second_store_with_the_same_log_has_the_same_records(plans in model::plans(1..12)) {
         let dir = tempfile::tempdir().unwrap();
         let (membership, blocks) = model::chain(&plans);
-        let store = create(dir.path(), &blocks[0]);
-        store.write_log(&append(&blocks[1..]), true).unwrap();
+        let store = with_log(dir.path(), &blocks);
         let mut executor = Executor::open(&store).unwrap();
         let mut model = Model::new(&blocks[0]);
         for height in 1..blocks.len() {
@@ -156,11 +156,10 @@ fn large_blocks() -> Vec<model::BlockPlan> {
     };
     let block = |block: u64| {
         let again = (0..20).map(|number| model::TransactionPlan::Again(number * 37));
-        model::BlockPlan {
-            pause_ms: 4_000,
-            opening: false,
-            transactions: (0..400).map(|number| transaction(block, number)).chain(again).collect(),
-        }
+        model::BlockPlan::new(
+            4_000,
+            (0..400).map(|number| transaction(block, number)).chain(again).collect(),
+        )
     };
     (0..5).map(block).collect()
 }
@@ -171,8 +170,7 @@ fn any_number_of_threads_makes_the_same_store() {
     let mut stores = Vec::new();
     for threads in [1, 2, 3, 8] {
         let dir = tempfile::tempdir().unwrap();
-        let store = create(dir.path(), &blocks[0]);
-        store.write_log(&append(&blocks[1..]), true).unwrap();
+        let store = with_log(dir.path(), &blocks);
         let workers = ExecutionPool::new(threads).unwrap();
         let mut executor = Executor::open_with(&store, workers).unwrap();
         let mut model = Model::new(&blocks[0]);
@@ -193,11 +191,7 @@ fn any_number_of_threads_makes_the_same_store() {
 #[test]
 fn only_the_next_block_of_the_log_is_executed_and_only_by_one() {
     let dir = tempfile::tempdir().unwrap();
-    let plan = |pause_ms| model::BlockPlan {
-        pause_ms,
-        opening: false,
-        transactions: Vec::new(),
-    };
+    let plan = |pause_ms| model::BlockPlan::new(pause_ms, Vec::new());
     let (_, blocks) = model::chain(&[plan(1), plan(2)]);
     let (_, others) = model::chain(&[plan(3)]);
     let store = create(dir.path(), &blocks[0]);
@@ -229,19 +223,14 @@ fn the_replay_memory_is_purged_on_the_mark() {
         lifetime_ms: i64::try_from(expires_at - start).unwrap(),
         operations: vec![put("default", "k", "v")],
     };
-    let block = |pause_ms, transactions| model::BlockPlan {
-        pause_ms,
-        opening: false,
-        transactions,
-    };
+    let block = |pause_ms, transactions| model::BlockPlan::new(pause_ms, transactions);
     let plans = [
         block(0, vec![new(mark), new(mark + 1)]),
         block(mark - 1 - start, Vec::new()),
         block(1, Vec::new()),
     ];
     let (membership, blocks) = model::chain(&plans);
-    let store = create(dir.path(), &blocks[0]);
-    store.write_log(&append(&blocks[1..]), true).unwrap();
+    let store = with_log(dir.path(), &blocks);
     let mut executor = Executor::open(&store).unwrap();
     let mut model = Model::new(&blocks[0]);
     let mut sizes = Vec::new();
@@ -269,11 +258,8 @@ fn an_executor_refuses_what_does_not_belong_together() {
     .unwrap();
     drop(Executor::open(&store).unwrap());
     drop(store);
-    let settings = rocksdb::Options::default();
-    let families = schema::Family::ALL.map(schema::Family::name);
-    let raw = rocksdb::DB::open_cf(&settings, dir.path(), families).unwrap();
-    raw.put_cf(raw.cf_handle("meta").unwrap(), "lattice", [1; 2048])
-        .unwrap();
+    let raw = open_db(dir.path());
+    put_record(&raw, schema::Family::Meta, "lattice", [1; 2048]);
     drop(raw);
     let error = Executor::open(&open(dir.path())).err().unwrap();
     assert!(

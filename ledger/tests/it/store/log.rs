@@ -7,7 +7,7 @@ use quipu_ledger::rules::ChainTip;
 use quipu_ledger::store::schema::{PeerWatermarkRecord, SignedRecord, VoteRecord};
 use quipu_ledger::store::{Executor, LogChange, Store, StoreError};
 
-use super::{append, create, open};
+use super::{append, create, open, with_log};
 use crate::fixture;
 use crate::model::{self, BlockPlan};
 
@@ -87,8 +87,7 @@ fn a_suffix_is_replaced_in_one_piece() {
     let old = chain(&[false, false, false, false]);
     let new = chain(&[false, true, false]);
     assert_eq!(old[2], new[2]);
-    let store = create(dir.path(), &old[0]);
-    store.write_log(&append(&old[1..]), true).unwrap();
+    let store = with_log(dir.path(), &old);
     let mut changes = vec![LogChange::Truncate { from: Height(3) }];
     changes.extend(append(&new[3..]));
     store.write_log(&changes, true).unwrap();
@@ -170,22 +169,10 @@ fn a_block_that_does_not_follow_poisons_the_store() {
 
 #[test]
 fn nothing_executed_is_cut_off() {
-    let (_, blocks) = model::chain(&[
-        BlockPlan {
-            pause_ms: 1,
-            opening: false,
-            transactions: Vec::new(),
-        },
-        BlockPlan {
-            pause_ms: 1,
-            opening: false,
-            transactions: Vec::new(),
-        },
-    ]);
+    let (_, blocks) = model::chain(&[BlockPlan::new(1, Vec::new()), BlockPlan::new(1, Vec::new())]);
     for (from, refused) in [(0, true), (1, true), (2, true), (3, false)] {
         let dir = tempfile::tempdir().unwrap();
-        let store = create(dir.path(), &blocks[0]);
-        store.write_log(&append(&blocks[1..]), true).unwrap();
+        let store = with_log(dir.path(), &blocks);
         let mut executor = Executor::open(&store).unwrap();
         executor.execute(&blocks[1]).unwrap();
         executor.execute(&blocks[2]).unwrap();
@@ -224,8 +211,7 @@ fn terms_are_found_wherever_they_begin() {
 fn pages_of_blocks_end_at_their_bytes_but_hold_one() {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain(&[false; 6]);
-    let store = create(dir.path(), &blocks[0]);
-    store.write_log(&append(&blocks[1..]), true).unwrap();
+    let store = with_log(dir.path(), &blocks);
     let size = blocks[2].size();
     let page = |first, last, bytes| {
         let (previous, blocks) = store.blocks(Height(first), Height(last), bytes).unwrap();

@@ -22,7 +22,7 @@ use quipu_ledger::block::Block;
 use quipu_ledger::execute::ExecutionProgress;
 use quipu_ledger::state::StateKey;
 use quipu_ledger::store::schema::Family;
-use quipu_ledger::store::{LogChange, Store, StoreOptions, schema};
+use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions, schema};
 
 /// Small enough that many tests run side by side.
 fn small() -> StoreOptions {
@@ -38,6 +38,22 @@ fn create(dir: &Path, genesis: &Block) -> Store {
     Store::create_with(dir, genesis.header().network, genesis, incarnation, &small()).unwrap()
 }
 
+/// Creates a store whose log has these blocks, from block 0 on.
+fn with_log(dir: &Path, blocks: &[Block]) -> Store {
+    let store = create(dir, &blocks[0]);
+    store.write_log(&append(&blocks[1..]), true).unwrap();
+    store
+}
+
+/// Opens the executor of a new store, and executes these blocks.
+fn execute(store: &Store, blocks: &[Block]) -> Executor {
+    let mut executor = Executor::open(store).unwrap();
+    for block in blocks {
+        executor.execute(block).unwrap();
+    }
+    executor
+}
+
 fn open(dir: &Path) -> Store {
     Store::open_with(dir, &small()).unwrap()
 }
@@ -46,48 +62,35 @@ fn append(blocks: &[Block]) -> Vec<LogChange> {
     blocks.iter().cloned().map(LogChange::Append).collect()
 }
 
+fn decoded<T>(store: &Store, family: Family, decode: impl Fn(&[u8], &[u8]) -> T) -> Vec<T> {
+    let records = store.records(family).unwrap().map(Result::unwrap);
+    records.map(|(key, value)| decode(&key, &value)).collect()
+}
+
 /// Every derived record equals what the model says, and nothing else is there.
 fn assert_equal(store: &Store, model: &Model) {
-    let state: Vec<_> = store
-        .records(Family::State)
-        .unwrap()
-        .map(|found| {
-            let (key, value) = found.unwrap();
-            let key = StateKey::from_bytes(&key).unwrap();
-            let stored = schema::decode_state_value(&value).unwrap();
-            (
-                (key.namespace().to_owned(), key.key().to_vec()),
-                (stored.version, stored.value),
-            )
-        })
-        .collect();
+    let state = decoded(store, Family::State, |key, value| {
+        let key = StateKey::from_bytes(key).unwrap();
+        let stored = schema::decode_state_value(value).unwrap();
+        (
+            (key.namespace().to_owned(), key.key().to_vec()),
+            (stored.version, stored.value),
+        )
+    });
     let mut expected: Vec<_> = model.state.clone().into_iter().collect();
     expected.sort_by_key(|((namespace, key), _)| (namespace.len(), namespace.clone(), key.clone()));
     assert_eq!(state, expected, "state");
 
-    let recent: Vec<_> = store
-        .records(Family::Recent)
-        .unwrap()
-        .map(|found| {
-            let (key, value) = found.unwrap();
-            assert!(value.is_empty());
-            let entry = schema::decode_recent_key(&key).unwrap();
-            (entry.expires_at, entry.id)
-        })
-        .collect();
+    let recent = decoded(store, Family::Recent, |key, value| {
+        assert!(value.is_empty());
+        let entry = schema::decode_recent_key(key).unwrap();
+        (entry.expires_at, entry.id)
+    });
     assert_eq!(recent, model.recent(), "replay memory");
 
-    let index: Vec<_> = store
-        .records(Family::Transactions)
-        .unwrap()
-        .map(|found| {
-            let (key, value) = found.unwrap();
-            (
-                schema::decode_id(&key).unwrap(),
-                schema::decode_position(&value).unwrap(),
-            )
-        })
-        .collect();
+    let index = decoded(store, Family::Transactions, |key, value| {
+        (schema::decode_id(key).unwrap(), schema::decode_position(value).unwrap())
+    });
     let expected: Vec<_> = model.index.iter().map(|(id, version)| (*id, *version)).collect();
     assert_eq!(index, expected, "index");
 
@@ -113,16 +116,11 @@ fn assert_equal(store: &Store, model: &Model) {
 }
 
 fn assert_history(store: &Store, model: &Model) {
-    let history: Vec<_> = store
-        .records(Family::History)
-        .unwrap()
-        .map(|found| {
-            let (key, value) = found.unwrap();
-            let (key, version) = schema::decode_history_key(&key).unwrap();
-            let deleted = schema::decode_history_record(&value).unwrap().deleted;
-            (key, version, deleted)
-        })
-        .collect();
+    let history = decoded(store, Family::History, |key, value| {
+        let (key, version) = schema::decode_history_key(key).unwrap();
+        let deleted = schema::decode_history_record(value).unwrap().deleted;
+        (key, version, deleted)
+    });
     let mut expected: Vec<_> = model
         .history
         .iter()
@@ -145,7 +143,7 @@ fn a_new_store_has_executed_block_0() {
     let (_, blocks) = model::chain(&[]);
     let store = create(dir.path(), &blocks[0]);
     assert_eq!(store.view().unwrap().executed(), None);
-    let executor = quipu_ledger::store::Executor::open(&store).unwrap();
+    let executor = Executor::open(&store).unwrap();
     assert_eq!(executor.executed(), ExecutionProgress::genesis().executed);
     assert_eq!(
         store.executed_at(Height::ZERO).unwrap(),

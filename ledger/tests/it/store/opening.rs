@@ -9,26 +9,16 @@ use std::time::SystemTime;
 use quipu_crypto::id::{Incarnation, NetworkId};
 use quipu_ledger::block::Block;
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::store::{Executor, LogChange, OpenError, Store, StoreError};
+use quipu_ledger::store::schema::Family;
+use quipu_ledger::store::{LogChange, OpenError, Store, StoreError};
 
-use super::damage::raw;
-use super::{append, create, open};
+use super::{create, execute, open, with_log};
 use crate::fixture::put;
-use crate::fixture::raw::copy_of;
-use crate::model::{self, BlockPlan, TransactionPlan};
+use crate::fixture::raw::{copy_of, open_db, put_record};
+use crate::model::{self, BlockPlan};
 
 fn chain() -> (quipu_ledger::membership::Membership, Vec<Block>) {
-    let transaction = TransactionPlan::New {
-        sender: 0,
-        lifetime_ms: 1000,
-        operations: vec![put("default", "key", "value")],
-    };
-    let plan = BlockPlan {
-        pause_ms: 1,
-        opening: false,
-        transactions: vec![transaction],
-    };
-    model::chain(&[plan])
+    model::chain(&[BlockPlan::single(0, vec![put("default", "key", "value")])])
 }
 
 /// Name, size, time of change and content of every file.
@@ -72,9 +62,8 @@ fn another_format_is_named_even_where_it_has_other_families() {
     for families in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         drop(create(dir.path(), &blocks[0]));
-        let mut raw = raw(dir.path());
-        raw.put_cf(raw.cf_handle("meta").unwrap(), "format", 7_u32.to_be_bytes())
-            .unwrap();
+        let mut raw = open_db(dir.path());
+        put_record(&raw, Family::Meta, "format", 7_u32.to_be_bytes());
         if families {
             raw.create_cf("later", &rocksdb::Options::default()).unwrap();
         }
@@ -109,12 +98,8 @@ fn a_store_whose_making_was_cut_short_can_be_made_again() {
 fn reading_only_leaves_no_trace() {
     let dir = tempfile::tempdir().unwrap();
     let (_, blocks) = chain();
-    let store = create(dir.path(), &blocks[0]);
-    store.write_log(&append(&blocks[1..]), true).unwrap();
-    let mut executor = Executor::open(&store).unwrap();
-    for block in &blocks[1..] {
-        executor.execute(block).unwrap();
-    }
+    let store = with_log(dir.path(), &blocks);
+    let _executor = execute(&store, &blocks[1..]);
     // One copy as a crash leaves it, with all the log in the WAL; one as a clean stop leaves it.
     for clean in [false, true] {
         if clean {

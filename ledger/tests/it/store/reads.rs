@@ -5,29 +5,17 @@ use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::store::{Executor, Store};
 
-use super::{append, create};
+use super::{execute, with_log};
 use crate::fixture::{delete, put};
 use crate::generated::names::namespace;
-use crate::model::{self, BlockPlan, TransactionPlan};
+use crate::model::{self, BlockPlan};
 
 /// A store that has executed one block of one transaction for each list of operations. Member 1 may write everywhere.
 fn executed(dir: &std::path::Path, blocks: Vec<Vec<Operation>>) -> Store {
-    let plan = |operations| BlockPlan {
-        pause_ms: 1,
-        opening: false,
-        transactions: vec![TransactionPlan::New {
-            sender: 1,
-            lifetime_ms: 1000,
-            operations,
-        }],
-    };
+    let plan = |operations| BlockPlan::single(1, operations);
     let (_, blocks) = model::chain(&blocks.into_iter().map(plan).collect::<Vec<_>>());
-    let store = create(dir, &blocks[0]);
-    store.write_log(&append(&blocks[1..]), true).unwrap();
-    let mut executor = Executor::open(&store).unwrap();
-    for block in &blocks[1..] {
-        executor.execute(block).unwrap();
-    }
+    let store = with_log(dir, &blocks);
+    execute(&store, &blocks[1..]);
     store
 }
 
@@ -79,18 +67,9 @@ fn scans_go_on_where_the_page_ended() {
 #[test]
 fn a_view_stands_still_and_says_where() {
     let dir = tempfile::tempdir().unwrap();
-    let plan = |value: &str| BlockPlan {
-        pause_ms: 1,
-        opening: false,
-        transactions: vec![TransactionPlan::New {
-            sender: 1,
-            lifetime_ms: 1000,
-            operations: vec![put("default", "key", value)],
-        }],
-    };
+    let plan = |value: &str| BlockPlan::single(1, vec![put("default", "key", value)]);
     let (_, blocks) = model::chain(&[plan("one"), plan("two")]);
-    let store = create(dir.path(), &blocks[0]);
-    store.write_log(&append(&blocks[1..]), true).unwrap();
+    let store = with_log(dir.path(), &blocks);
     let mut executor = Executor::open(&store).unwrap();
     executor.execute(&blocks[1]).unwrap();
     executor.execute(&blocks[2]).unwrap();

@@ -9,37 +9,24 @@ use std::time::Duration;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::store::schema::Family;
-use quipu_ledger::store::{BlockCorruption, Executor, LogChange, OnDisk, Store, StoreError, schema};
+use quipu_ledger::store::{BlockCorruption, LogChange, OnDisk, Store, StoreError, schema};
+use quipu_testkit::files::with_extension;
 use rocksdb::DB;
 
-use super::damage::{change, raw};
-use super::{append, create, open};
+use super::{append, execute, open, with_log};
+use crate::fixture::raw::{change_record, delete_record, get_record, open_db};
 use crate::fixture::{self, put};
-use crate::model::{self, BlockPlan, TransactionPlan};
+use crate::model::{self, BlockPlan};
 
 /// A chain with bodies of `length` bytes and more.
 fn chain(length: usize) -> Vec<Block> {
-    let plan = |number: usize| BlockPlan {
-        pause_ms: 1,
-        opening: false,
-        transactions: vec![TransactionPlan::New {
-            sender: 0,
-            lifetime_ms: 1000,
-            operations: vec![put("default", "key", &format!("{number:0length$}"))],
-        }],
-    };
+    let plan = |number: usize| BlockPlan::single(0, vec![put("default", "key", &format!("{number:0length$}"))]);
     model::chain(&(1..=8).map(plan).collect::<Vec<_>>()).1
 }
 
 fn stored(dir: &Path, blocks: &[Block]) {
-    let store = create(dir, &blocks[0]);
-    store.write_log(&append(&blocks[1..]), true).unwrap();
+    let store = with_log(dir, blocks);
     store.flush().unwrap();
-}
-
-fn remove(database: &DB, family: Family, height: u64) {
-    let handle = database.cf_handle(family.name()).unwrap();
-    database.delete_cf(handle, schema::height_key(Height(height))).unwrap();
 }
 
 /// Restores what can be, until all is readable; answers with the heights, in the order in which they were.
@@ -66,7 +53,7 @@ fn restored(damage: impl FnOnce(&DB)) -> Vec<u64> {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain(1);
     stored(dir.path(), &blocks);
-    let database = raw(dir.path());
+    let database = open_db(dir.path());
     damage(&database);
     drop(database);
     let store = open(dir.path());
@@ -83,15 +70,22 @@ fn restored(damage: impl FnOnce(&DB)) -> Vec<u64> {
 
 #[test]
 fn a_block_is_written_back_whatever_of_it_is_damaged() {
-    let body = |height| move |database: &DB| change(database, Family::Bodies, height, |body| body[3] ^= 1);
-    let header = |height| move |database: &DB| change(database, Family::Headers, height, |header| header[150] ^= 1);
+    let body = |height| move |database: &DB| change_record(database, Family::Bodies, height, |body| body[3] ^= 1);
+    let header =
+        |height| move |database: &DB| change_record(database, Family::Headers, height, |header| header[150] ^= 1);
     assert_eq!(restored(body(3)), [3]);
     assert_eq!(restored(header(3)), [3]);
     assert_eq!(restored(body(0)), [0]);
     assert_eq!(restored(header(0)), [0]);
     assert_eq!(restored(body(9)), [9], "the tip");
-    assert_eq!(restored(|database| remove(database, Family::Bodies, 3)), [3]);
-    assert_eq!(restored(|database| remove(database, Family::Headers, 3)), [3]);
+    assert_eq!(
+        restored(|database| delete_record(database, Family::Bodies, schema::height_key(Height(3)))),
+        [3]
+    );
+    assert_eq!(
+        restored(|database| delete_record(database, Family::Headers, schema::height_key(Height(3)))),
+        [3]
+    );
     let both = |database: &DB| {
         header(3)(database);
         body(3)(database);
@@ -109,9 +103,8 @@ fn a_block_is_written_back_whatever_of_it_is_damaged() {
 fn a_record_of_another_height_is_written_over() {
     let misdirected = |database: &DB| {
         for family in [Family::Headers, Family::Bodies] {
-            let handle = database.cf_handle(family.name()).unwrap();
-            let other = database.get_cf(handle, schema::height_key(Height(2))).unwrap().unwrap();
-            change(database, family, 5, |value| *value = other);
+            let other = get_record(database, family, schema::height_key(Height(2)));
+            change_record(database, family, 5, |value| *value = other);
         }
     };
     assert_eq!(restored(misdirected), [5]);
@@ -125,11 +118,10 @@ fn a_sound_block_that_does_not_belong_there_is_written_over() {
     stored(dir.path(), &blocks);
     let elsewhere = tempfile::tempdir().unwrap();
     stored(elsewhere.path(), &other);
-    let (database, stale) = (raw(dir.path()), raw(elsewhere.path()));
+    let (database, stale) = (open_db(dir.path()), open_db(elsewhere.path()));
     for family in [Family::Headers, Family::Bodies] {
-        let handle = stale.cf_handle(family.name()).unwrap();
-        let old = stale.get_cf(handle, schema::height_key(Height(5))).unwrap().unwrap();
-        change(&database, family, 5, |value| *value = old);
+        let old = get_record(&stale, family, schema::height_key(Height(5)));
+        change_record(&database, family, 5, |value| *value = old);
     }
     drop(database);
     let store = open(dir.path());
@@ -181,8 +173,8 @@ fn block_0_is_written_back_for_its_network_where_no_header_names_it() {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain(1);
     stored(dir.path(), &blocks);
-    let database = raw(dir.path());
-    (0..=2).for_each(|height| change(&database, Family::Headers, height, |header| header[150] ^= 1));
+    let database = open_db(dir.path());
+    (0..=2).for_each(|height| change_record(&database, Family::Headers, height, |header| header[150] ^= 1));
     drop(database);
     let other = fixture::genesis(8, fixture::membership(3));
     let refused = open(dir.path()).write_log(&[LogChange::Restore(other)], true);
@@ -198,7 +190,7 @@ fn block_0_is_written_back_for_its_network_where_no_header_names_it() {
 
 /// The file that holds all of a family's records.
 fn file_of(dir: &Path, family: Family, extension: &str) -> PathBuf {
-    let database = raw(dir);
+    let database = open_db(dir);
     let tables = database.live_files().unwrap();
     let mut tables = tables.iter().filter(|file| file.column_family_name == family.name());
     let table = tables.next().unwrap().name.trim_start_matches('/').to_owned();
@@ -207,10 +199,7 @@ fn file_of(dir: &Path, family: Family, extension: &str) -> PathBuf {
     if extension == "sst" {
         return dir.join(table);
     }
-    let mut blobs = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    blobs
-        .find(|path| path.extension().is_some_and(|found| found == extension))
-        .unwrap()
+    with_extension(dir, extension).remove(0)
 }
 
 fn flip(path: &Path, at: u64) {
@@ -326,8 +315,8 @@ fn a_log_that_ends_in_damaged_records_is_cut_behind_what_is_executed() {
         let blocks = chain(1);
         stored(dir.path(), &blocks);
         assert!(!open(dir.path()).had_corrupt_tail());
-        let database = raw(dir.path());
-        (first..=9).for_each(|height| change(&database, Family::Headers, height, |header| header[150] ^= 1));
+        let database = open_db(dir.path());
+        (first..=9).for_each(|height| change_record(&database, Family::Headers, height, |header| header[150] ^= 1));
         drop(database);
         let store = open(dir.path());
         assert!(store.had_corrupt_tail());
@@ -346,18 +335,11 @@ fn a_log_that_ends_in_damaged_records_is_cut_behind_what_is_executed() {
 fn what_is_executed_is_never_cut() {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain(1);
-    let store = create(dir.path(), &blocks[0]);
-    store.write_log(&append(&blocks[1..]), true).unwrap();
-    let mut executor = Executor::open(&store).unwrap();
-    for block in &blocks[1..] {
-        executor.execute(block).unwrap();
-    }
-    drop(executor);
+    let store = with_log(dir.path(), &blocks);
+    execute(&store, &blocks[1..]);
     store.flush().unwrap();
     drop(store);
-    let database = raw(dir.path());
-    change(&database, Family::Headers, 9, |header| header[150] ^= 1);
-    drop(database);
+    change_record(&open_db(dir.path()), Family::Headers, 9, |header| header[150] ^= 1);
     let error = Store::open(dir.path()).err().unwrap().to_string();
     assert!(error.starts_with("block 9 is damaged"), "{error}");
 }

@@ -15,6 +15,7 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::StateProof;
 use quipu_ledger::receipt::{Receipt, VerifyPolicy};
 use quipu_ledger::recorded::RecordedBlock;
+use quipu_testkit::files::edit;
 use quipu_testkit::http::{self, Connection};
 use quipu_testkit::{Relay, S3Server, reserve_address, wait_until};
 
@@ -32,9 +33,9 @@ fn archive_in(place: impl AsRef<Path>) -> String {
 
 /// Flips bits all over a segment.
 fn damage(segment: &Path) {
-    let mut bytes = fs::read(segment).unwrap();
-    bytes.iter_mut().step_by(50).for_each(|byte| *byte ^= 1);
-    fs::write(segment, bytes).unwrap();
+    edit(segment, |bytes| {
+        bytes.iter_mut().step_by(50).for_each(|byte| *byte ^= 1);
+    });
 }
 
 /// Replaces the first segment with a well-formed one in which the block at `height` has the previous block's signature.

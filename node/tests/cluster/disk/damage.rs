@@ -9,8 +9,9 @@ use std::time::Duration;
 use quipu_client::Client;
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
+use quipu_fixtures::fixture::raw::{change_record, open_db};
 use quipu_ledger::store::Store;
-use quipu_ledger::store::schema::{Family, decode_height_key, height_key};
+use quipu_ledger::store::schema::{Family, decode_height_key};
 use quipu_testkit::wait_for_async;
 use rocksdb::{DB, IteratorMode};
 
@@ -18,8 +19,7 @@ use super::write;
 use crate::processes::Processes;
 
 fn raw(dir: &Path) -> DB {
-    let families = Family::ALL.map(Family::name);
-    DB::open_cf(&rocksdb::Options::default(), dir.join("data"), families).unwrap()
+    open_db(&dir.join("data"))
 }
 
 /// Flips a bit in the table of a family, where RocksDB's own checksum finds it.
@@ -40,12 +40,10 @@ fn rot_a_table(dir: &Path, family: Family) {
 
 /// Changes a stored value below the eyes of RocksDB's checksum.
 pub(crate) fn change(dir: &Path, family: Family, height: Height) {
-    let database = raw(dir);
-    let handle = database.cf_handle(family.name()).unwrap();
-    let mut value = database.get_cf(handle, height_key(height)).unwrap().unwrap();
-    let middle = value.len() / 2;
-    value[middle] ^= 1;
-    database.put_cf(handle, height_key(height), value).unwrap();
+    change_record(&raw(dir), family, height.get(), |value| {
+        let middle = value.len() / 2;
+        value[middle] ^= 1;
+    });
 }
 
 /// Like [`change`], for the last block. An earlier status may not show it: an idle leader adds one more, empty block.

@@ -14,9 +14,10 @@ use quipu_node::config;
 use quipu_node::storage::watermark;
 use quipu_node::validation::{MessageValidator, ValidationError};
 use quipu_testkit::by_tier;
+use quipu_testkit::files::{copy_dir, with_extension};
 
 use super::damage::{change, change_last};
-use super::{copy_directory, write};
+use super::write;
 use crate::processes::Processes;
 
 /// Runs three nodes, puts the third back to what it was at some time, and sees that the others cannot decide anything
@@ -25,7 +26,7 @@ async fn takes_no_part_until_it_has_caught_up(at_first: bool, put_back: impl Fn(
     let kept = tempfile::tempdir().unwrap();
     let mut network = Processes::make(3, |_| {}, |_| {});
     if at_first {
-        copy_directory(&network.dir(2), kept.path());
+        copy_dir(&network.dir(2), kept.path());
     }
     (0..3).for_each(|node| network.launch(node));
     let client = network.client();
@@ -33,7 +34,7 @@ async fn takes_no_part_until_it_has_caught_up(at_first: bool, put_back: impl Fn(
     network.converged(&client).await;
     network.kill(2);
     if !at_first {
-        copy_directory(&network.dir(2), kept.path());
+        copy_dir(&network.dir(2), kept.path());
     }
     network.launch(2);
     write(&network, &client, "after", 5).await;
@@ -74,7 +75,7 @@ async fn takes_no_part_until_it_has_caught_up(at_first: bool, put_back: impl Fn(
 
 fn put_all_back(kept: &Path, dir: &Path) {
     std::fs::remove_dir_all(dir).unwrap();
-    copy_directory(kept, dir);
+    copy_dir(kept, dir);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,11 +133,7 @@ fn a_hello_of_another_incarnation_than_the_memberships_is_not_passed_on() {
 }
 
 fn newest_log(dir: &Path) -> PathBuf {
-    let files = std::fs::read_dir(dir.join("data")).unwrap();
-    let logs = files.map(|file| file.unwrap().path());
-    logs.filter(|path| path.extension().is_some_and(|found| found == "log"))
-        .max()
-        .unwrap()
+    with_extension(dir.join("data"), "log").pop().unwrap()
 }
 
 /// The newest part of RocksDB's log, as a bad disk would leave it: shorter than what was synced.
@@ -199,7 +196,7 @@ async fn the_only_voter_does_not_start_without_what_it_acknowledged() {
     network.kill(0);
     let dir = network.dir(0);
     let whole = tempfile::tempdir().unwrap();
-    copy_directory(&dir, whole.path());
+    copy_dir(&dir, whole.path());
     cut_the_log(&dir, 2_000);
     let text = network.refused(0);
     assert!(text.contains("Restore a copy of the directory that has them"), "{text}");

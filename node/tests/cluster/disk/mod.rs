@@ -6,7 +6,6 @@ mod lost;
 pub(crate) mod refusal;
 mod space;
 
-use std::path::Path;
 use std::time::Duration;
 
 use quipu_client::Client;
@@ -33,17 +32,4 @@ async fn write_one(network: &Processes, client: &Client, name: &str) -> Transact
         }
     })
     .await
-}
-
-fn copy_directory(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy_directory(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
 }

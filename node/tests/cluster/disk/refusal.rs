@@ -1,8 +1,6 @@
 //! I/O errors injected with `strace`: a failed read at startup, and a failed fsync.
 
-use std::process::Command;
-
-use quipu_testkit::wait_until;
+use quipu_testkit::{can_run, wait_until};
 use rustix::process::Signal;
 
 use super::write;
@@ -10,14 +8,11 @@ use crate::processes::Processes;
 
 /// Whether calls can be made to fail here. In CI they must be.
 pub(crate) fn can_refuse() -> bool {
-    let traced = Command::new("strace")
-        .args(["-qq", "-e", "trace=none", "true"])
-        .output();
-    let can = traced.is_ok_and(|output| output.status.success());
-    if !can {
-        quipu_testkit::skip("strace is missing, or may not trace");
-    }
-    can
+    can_run(
+        "strace",
+        &["-qq", "-e", "trace=none", "true"],
+        "strace is missing, or may not trace",
+    )
 }
 
 /// A node that took a failed read for corruption would truncate blocks that it has acknowledged.

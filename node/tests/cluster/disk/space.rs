@@ -31,15 +31,10 @@ impl Disks {
     fn mount(&self, dir: &Path, mib: u64) -> bool {
         std::fs::create_dir_all(dir).unwrap();
         let size = format!("size={mib}m");
-        let mounted = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
-            .arg(dir)
-            .output();
-        let mounted = mounted.is_ok_and(|output| output.status.success());
+        let arguments = ["-t", "tmpfs", "-o", &size, "tmpfs", dir.to_str().unwrap()];
+        let mounted = quipu_testkit::can_run("mount", &arguments, "cannot mount a small file system; that needs root");
         if mounted {
             self.0.borrow_mut().push(dir.to_owned());
-        } else {
-            quipu_testkit::skip("cannot mount a small file system; that needs root");
         }
         mounted
     }

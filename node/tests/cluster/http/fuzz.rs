@@ -42,11 +42,9 @@ fn every_answer_is_one_that_the_description_has() {
         python.args(["-m", "schemathesis.cli"]).args(words);
         python.output().unwrap()
     };
-    let version = Command::new("python3")
-        .args(["-c", "import importlib.metadata as m; m.version('schemathesis')"])
-        .output();
-    if !version.is_ok_and(|output| output.status.success()) {
-        return quipu_testkit::skip("no Python with schemathesis");
+    let probe = "import importlib.metadata as m; m.version('schemathesis')";
+    if !quipu_testkit::can_run("python3", &["-c", probe], "no Python with schemathesis") {
+        return;
     }
     let bank = Bank::start(|http| http.requests_per_second = 0).open();
     bank.runtime

@@ -14,11 +14,11 @@ use quipu_ledger::policy::{Owner, Policy};
 use quipu_ledger::shard::{Bucket, BucketSet, MoveKind, MoveStep, Ring, ShardRecord, stored_key};
 use quipu_ledger::step::Step;
 use quipu_node::clock;
-use quipu_node::config::{CONFIG_FILE, ConfigFile};
 use quipu_testkit::{http, reserve_address};
 use serde_json::{Value, json};
 
 use super::Served;
+use super::access::edit;
 use super::bank::{Bank, pay, row, rows, text};
 use crate::governed::{WAIT, account, instruct, name, namespace, put};
 use crate::operations::wait_for;
@@ -34,12 +34,7 @@ struct Site {
 impl Site {
     fn start() -> Self {
         let operations = reserve_address();
-        let serve_metrics = |dir: &Path| {
-            let path = dir.join(CONFIG_FILE);
-            let mut config: ConfigFile = toml::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
-            config.operations.listen = Some(operations);
-            std::fs::write(path, config.to_toml()).unwrap();
-        };
+        let serve_metrics = |dir: &Path| edit(dir, |config| config.operations.listen = Some(operations));
         let bank = Bank::on(Served::start_in(1, serve_metrics, |_| {}));
         Self { bank, operations }
     }

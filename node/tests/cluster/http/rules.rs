@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use quipu_node::config::http::{HttpSettings, Tls, Token};
 use quipu_testkit::http::{self, Connection, get};
-use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::version::{TLS12, TLS13};
@@ -22,7 +21,7 @@ const SECRET: &str = "a token that only this test knows";
 fn token() -> Token {
     Token {
         name: "application".to_owned(),
-        sha256: digest(&SHA256, SECRET.as_bytes()).as_ref().try_into().unwrap(),
+        ..super::access::token(SECRET)
     }
 }
 

@@ -13,6 +13,7 @@ use quipu_testkit::{Process, http, reserve_address, wait_until};
 use rustix::process::Signal;
 
 use super::{get, value, wait_for, watched};
+use crate::http::access::edit;
 use crate::processes::{Processes, program};
 
 const DROPPED: &str = "quipu_log_lines_dropped_total";
@@ -25,9 +26,8 @@ fn node_logging_to(network: &Processes, mut command: Command, stderr: impl Into<
 /// One node whose token has a name of 50 kB. The name is logged when the token is used.
 fn verbose_node() -> (Processes, SocketAddr) {
     let (network, addresses) = watched(1);
-    let mut config = ConfigFile::read(&network.dir(0)).unwrap();
-    config.operations.tokens[0].name = "n".repeat(50_000);
-    fs::write(network.dir(0).join(CONFIG_FILE), config.to_toml()).unwrap();
+    let name = "n".repeat(50_000);
+    edit(&network.dir(0), |config| config.operations.tokens[0].name = name);
     (network, addresses[0])
 }
 

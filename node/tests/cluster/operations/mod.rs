@@ -93,11 +93,8 @@ fn a_silent_peer_is_unreachable_long_before_its_connection_times_out() {
     for node in 0..2 {
         let path = network.dir(node).join("node.toml");
         let config = std::fs::read_to_string(&path).unwrap();
-        std::fs::write(
-            path,
-            format!("engine = 'paxos'\n{config}\n[timing]\nelection_ms = 10000\n"),
-        )
-        .unwrap();
+        let config = format!("engine = 'paxos'\n{config}\n[timing]\nelection_ms = 10000\n");
+        std::fs::write(path, config).unwrap();
         network.launch(node);
     }
     wait_for(addresses[0], "/metrics", 200, r#"quipu_peer_reachable{peer="node2"} 1"#);

@@ -1,7 +1,8 @@
 //! A store written by an incompatible version: the node refuses to start, loses no data, and tells the operator what to
 //! do.
 
-use quipu_ledger::store::schema::{FORMAT_VERSION, Family, RUNS_FORMAT_VERSION, UPGRADED_RUNS_FORMAT_VERSION};
+use quipu_fixtures::fixture::raw::open_db;
+use quipu_ledger::store::schema::{FORMAT_VERSION, RUNS_FORMAT_VERSION, UPGRADED_RUNS_FORMAT_VERSION};
 
 use crate::processes::Processes;
 
@@ -16,8 +17,7 @@ fn a_store_of_another_format_is_refused_with_the_way_to_go_on() {
     network.stop(0);
     let data = network.dir(0).join("data");
     let write = |format: u32| {
-        let families = Family::ALL.map(Family::name);
-        let store = rocksdb::DB::open_cf(&rocksdb::Options::default(), &data, families).unwrap();
+        let store = open_db(&data);
         let meta = store.cf_handle("meta").unwrap();
         store.put_cf(meta, "format", format.to_be_bytes()).unwrap();
     };

@@ -12,6 +12,7 @@ use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
 use quipu_genesis::GenesisDocument;
 use quipu_ledger::codec;
 use quipu_node::witness::{self, KEY_FILE, WitnessError, WitnessServer};
+use quipu_testkit::files::edit;
 
 use super::chain::{Chain, fixture};
 use super::process::{FEEDERS, NETWORK, RUNTIME, STRANGER, Witness, copy_fixture};
@@ -28,12 +29,6 @@ fn from_fixture() -> Witness {
     let witness = Witness::planned();
     copy_fixture(&witness.dir);
     witness
-}
-
-fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-    let mut bytes = fs::read(path).unwrap();
-    change(&mut bytes);
-    fs::write(path, bytes).unwrap();
 }
 
 fn is_damaged(dir: &Path) -> bool {
@@ -132,7 +127,7 @@ fn a_key_does_not_start_without_its_own_state() {
     fs::copy(old.dir.join(KEY_FILE), new.dir.join(KEY_FILE)).unwrap();
     new.assert_refused(&[], 1, "another witness's key");
 
-    edit(&old.dir.join("headers"), |bytes| bytes.resize((7 + 4097) * 320, 0));
+    edit(old.dir.join("headers"), |bytes| bytes.resize((7 + 4097) * 320, 0));
     old.assert_refused(&[], 1, "an old copy");
 }
 
@@ -144,7 +139,7 @@ fn damage_while_a_witness_runs_stops_it_before_it_signs() {
     for is_read_for_a_batch in [false, true] {
         let (mut witness, header) = (from_fixture(), codec::encode(&changed));
         witness.restart();
-        edit(&witness.dir.join("headers"), |bytes| {
+        edit(witness.dir.join("headers"), |bytes| {
             bytes[322..][..header.len()].copy_from_slice(&header);
         });
         if is_read_for_a_batch {
@@ -166,7 +161,7 @@ proptest! {
     fn any_change_to_a_file_is_found(name in select(STATE_FILES), at: Index, mask in 1..=u8::MAX, kind in 0..5) {
         let dir = tempfile::tempdir().unwrap();
         copy_fixture(dir.path());
-        edit(&dir.path().join(name), |bytes| match (kind, at.index(bytes.len())) {
+        edit(dir.path().join(name), |bytes| match (kind, at.index(bytes.len())) {
             (0, at) => bytes.truncate(at),
             (1, at) => bytes.insert(at, mask),
             (_, at) => bytes[at] ^= mask,

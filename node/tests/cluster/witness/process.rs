@@ -14,6 +14,7 @@ use quipu_crypto::key::PublicKey;
 use quipu_crypto::key_file;
 use quipu_ledger::sync::HeaderBatch;
 use quipu_node::witness::{self, KEY_FILE, PUBLIC_FILE};
+use quipu_testkit::files::copy_dir;
 use quipu_testkit::{Process, reserve_address};
 use tokio::runtime::Runtime;
 
@@ -31,10 +32,7 @@ pub(super) fn identity(number: u8) -> TlsIdentity {
 }
 
 pub(super) fn copy_fixture(dir: &Path) {
-    fs::create_dir_all(dir).unwrap();
-    for entry in fs::read_dir(fixture()).unwrap().map(Result::unwrap) {
-        fs::copy(entry.path(), dir.join(entry.file_name())).unwrap();
-    }
+    copy_dir(&fixture(), dir);
     fs::set_permissions(dir.join(KEY_FILE), fs::Permissions::from_mode(0o600)).unwrap();
 }
 

@@ -64,8 +64,7 @@ fn carried(cluster: &Cluster, node: usize) -> Vec<(Height, Height)> {
 #[test]
 fn whatever_is_committed_is_certified_everywhere_and_no_block_is_cut_for_it() {
     for count in [1, 3, 5] {
-        let mut cluster = Cluster::start(count);
-        let leader = cluster.run_until_leader();
+        let (mut cluster, leader) = Cluster::with_leader(count);
         cluster.put(leader, "key", "value");
         cluster.run(2_000);
         let tip = cluster.tip(leader);
@@ -82,8 +81,7 @@ fn whatever_is_committed_is_certified_everywhere_and_no_block_is_cut_for_it() {
 
 #[test]
 fn a_block_that_comes_alone_is_certified_as_soon_as_it_is_committed() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.run(1_000);
     let ticket = cluster.put(leader, "key", "value");
     cluster.run(10);
@@ -95,8 +93,7 @@ fn a_block_that_comes_alone_is_certified_as_soon_as_it_is_committed() {
 
 #[test]
 fn later_blocks_carry_the_newest_certificate_once_and_a_node_that_was_away_takes_them() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let away = (leader + 1) % 3;
     cluster.kill(away);
     for n in 0..50 {
@@ -115,8 +112,7 @@ fn later_blocks_carry_the_newest_certificate_once_and_a_node_that_was_away_takes
 
 #[test]
 fn a_node_that_starts_again_knows_its_newest_certificate_and_signs_nothing_else_in_its_place() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     cluster.put(leader, "key", "1");
     cluster.run(1_000);
     let before = cluster.certified(leader);
@@ -150,8 +146,7 @@ fn without_certificates_in_the_genesis_no_node_signs() {
 
 #[test]
 fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
-    let mut cluster = Cluster::start(3);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(3);
     let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let tip = cluster.chain_tip(leader);
     let own = signed(&tip, cluster.key(one));
@@ -195,8 +190,7 @@ fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
 
 #[test]
 fn one_voter_that_signs_again_and_again_makes_no_majority() {
-    let mut cluster = Cluster::start(5);
-    let leader = cluster.run_until_leader();
+    let (mut cluster, leader) = Cluster::with_leader(5);
     cluster.run(1_000);
     let others: Vec<usize> = (0..5).filter(|node| *node != leader).collect();
     // Their signatures do not reach the leader any more; nor does it commit anything then.
@@ -363,8 +357,7 @@ fn a_certificate_speaks_for_all_that_its_block_stands_on() {
 /// What is not committed gives way to a certified block, as it must.
 #[test]
 fn a_leader_that_was_cut_off_gives_up_its_blocks_for_certified_ones_and_goes_on() {
-    let mut cluster = Cluster::start(3);
-    let away = cluster.run_until_leader();
+    let (mut cluster, away) = Cluster::with_leader(3);
     let others = [(away + 1) % 3, (away + 2) % 3];
     for other in others {
         cluster.cut(away, other);

@@ -153,6 +153,13 @@ impl Cluster {
         Self::of(Founding::new(count as u8))
     }
 
+    /// Starts a cluster and runs it until it has a leader, which is also returned.
+    pub(crate) fn with_leader(count: usize) -> (Self, usize) {
+        let mut cluster = Self::start(count);
+        let leader = cluster.run_until_leader();
+        (cluster, leader)
+    }
+
     /// Starts a Raft cluster from this genesis.
     pub(crate) fn of(founding: Founding) -> Self {
         Self::with_engines(founding, Engines::new(EngineKind::Raft, ENGINE_SETTINGS))

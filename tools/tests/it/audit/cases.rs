@@ -10,6 +10,7 @@ use quipu_ledger::membership::Grant;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::SignedTransaction;
+use quipu_testkit::files::{copy_dir, with_extension};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -127,11 +128,8 @@ impl Cases {
     /// Adds a copy of the sound archive, after `change` has had its segments.
     fn damage(&mut self, name: &'static str, kind: &'static str, change: impl FnOnce(&[PathBuf])) {
         let folder = self.dir().join(name);
-        fs::create_dir(&folder).unwrap();
-        for file in fs::read_dir(self.dir().join(SOUND)).unwrap().map(Result::unwrap) {
-            fs::copy(file.path(), folder.join(file.file_name())).unwrap();
-        }
-        change(&segments(&folder));
+        copy_dir(&self.dir().join(SOUND), &folder);
+        change(&with_extension(&folder, "qseg"));
         self.all.push(Case { name, kind: Some(kind) });
     }
 
@@ -227,12 +225,5 @@ pub(crate) fn write_archive(mut chain: ExportedChain, folder: &Path) -> Vec<Path
     writer.certify(&certificate).unwrap();
     writer.flush().unwrap();
     assert_eq!(writer.stored().map(Height::next), Some(writer.next_height()));
-    segments(folder)
-}
-
-fn segments(folder: &Path) -> Vec<PathBuf> {
-    let mut files: Vec<_> = fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()).collect();
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "qseg"));
-    files.sort();
-    files
+    with_extension(folder, "qseg")
 }

@@ -336,12 +336,9 @@ mod full_tier {
         let network = Network::up(1);
         let disk = Mounted(network.path("gateway"));
         fs::create_dir(&disk.0).unwrap();
-        let mount = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", "size=100m", "tmpfs"])
-            .arg(&disk.0)
-            .output();
-        if !mount.is_ok_and(|output| output.status.success()) {
-            return quipu_testkit::skip("cannot mount a small file system; that needs root");
+        let arguments = ["-t", "tmpfs", "-o", "size=100m", "tmpfs", disk.0.to_str().unwrap()];
+        if !quipu_testkit::can_run("mount", &arguments, "cannot mount a small file system; that needs root") {
+            return;
         }
         let (mut gateway, caller) = start(&network, "gateway", &[]);
         let put = (

@@ -1,9 +1,9 @@
 //! Private values through the gateway: their routes, their scope, and what is left after an erasure.
 
 use std::fs;
-use std::path::PathBuf;
 use std::thread;
 
+use quipu_testkit::files::paths;
 use quipu_testkit::http::Response;
 use serde_json::json;
 
@@ -46,13 +46,6 @@ fn erase(gateway: &Gateway, idempotency_key: &str) -> Response {
     gateway.send("DELETE", PRICE, &headers, b"")
 }
 
-fn files(network: &Network, dir: &str) -> Vec<PathBuf> {
-    fs::read_dir(network.path(dir))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .collect()
-}
-
 #[track_caller]
 fn assert_refused(response: &Response, status: u16, code: &str) {
     assert_eq!(response.expect(status)["code"], code);
@@ -71,13 +64,13 @@ fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
             (&repeat.expect(200), repeat.header("idempotent-replayed")),
             (&first, Some("true"))
         );
-        assert_eq!(files(&network, "vault").len(), 1);
+        assert_eq!(paths(network.path("vault")).len(), 1);
     };
     check_repeats(&gateway);
 
     // A torn last record leaves the signed transaction without its reply.
     gateway.kill();
-    let store = files(&network, "gw/idempotency");
+    let store = paths(network.path("gw/idempotency"));
     let log = store
         .iter()
         .find(|path| path.extension() == Some("log".as_ref()))
@@ -105,10 +98,10 @@ fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
     }
     fs::rename(network.path("unmounted"), network.path("vault")).unwrap();
 
-    let file = files(&network, "vault").remove(0);
+    let file = paths(network.path("vault")).remove(0);
     let erased = erase(&gateway, "erase").expect(200);
     for key in ["erase", "again"] {
-        assert!(files(&network, "vault").is_empty());
+        assert!(paths(network.path("vault")).is_empty());
         fs::write(&file, "left by a crash").unwrap();
         assert_eq!(erase(&gateway, key).expect(200) == erased, key == "erase");
     }
@@ -117,7 +110,7 @@ fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
     }
     assert_refused(&gateway.get(PRICE), 410, "erased");
     assert_refused(&put(&gateway, "third", SECRET), 410, "erased");
-    assert!(files(&network, "vault").is_empty());
+    assert!(paths(network.path("vault")).is_empty());
     let written = gateway.log() + &String::from_utf8_lossy(&records);
     assert!(written.contains(&text(&first["hash"])) && !written.contains(SECRET));
     assert!(written.contains(&format!(
@@ -228,7 +221,7 @@ fn values_are_exact_up_to_the_limit_and_each_failure_has_its_code() {
         }
     });
     assert_eq!(gateway.get(PRICE).expect(200)["value"], "");
-    assert_eq!(files(&network, "vault").len(), 4);
+    assert_eq!(paths(network.path("vault")).len(), 4);
     let large = vec![0xff; MAX_BYTES + 1];
     put_bytes(PRICE, &large[1..]).expect(200);
     let raw = gateway.send("GET", PRICE, &[("Accept", BYTES)], b"");
@@ -253,7 +246,7 @@ fn values_are_exact_up_to_the_limit_and_each_failure_has_its_code() {
     ] {
         assert_refused(&gateway.get(&format!("/v1/private/{path}")), status, code);
     }
-    files(&network, "vault")
+    paths(network.path("vault"))
         .iter()
         .for_each(|file| fs::write(file, "damaged").unwrap());
     let damaged = gateway.get(PRICE);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use quipu_testkit::Process;
+use quipu_testkit::files::{names, paths};
 use serde_json::Value;
 
 use crate::run::folder::Folder;
@@ -114,10 +115,8 @@ impl Network {
 
     /// Asserts that no node has recorded evidence of misbehaviour.
     fn assert_no_node_is_accused(&self) {
-        let nodes = std::fs::read_dir(self.dir()).unwrap().map(|node| node.unwrap().path());
-        for node in nodes.filter(|path| path.is_dir()) {
-            let mut files = std::fs::read_dir(node).unwrap().map(|file| file.unwrap().path());
-            let evidence = files.find(|file| file.file_name().unwrap().to_string_lossy().starts_with("evidence-"));
+        for node in paths(self.dir()).iter().filter(|path| path.is_dir()) {
+            let evidence = names(node).into_iter().find(|file| file.starts_with("evidence-"));
             assert_eq!(evidence, None, "an honest node is accused");
         }
     }

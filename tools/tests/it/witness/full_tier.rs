@@ -89,11 +89,10 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
     }
     fs::rename(founded.path("clerk-acme.key"), net.path("client.key")).unwrap();
     let configure = |node: &str| {
-        let path = net.path(node).join("node.toml");
-        let config = fs::read_to_string(&path)
-            .unwrap()
-            .replace("keep_blocks = 0", "keep_blocks = 1");
-        fs::write(path, config.replace("snapshot_blocks = 10000", "snapshot_blocks = 20")).unwrap();
+        net.configure(node, |config| config.replace("keep_blocks = 0", "keep_blocks = 1"));
+        net.configure(node, |config| {
+            config.replace("snapshot_blocks = 10000", "snapshot_blocks = 20")
+        });
     };
     configure("acme");
     start_witnesses(net, 1);
