@@ -28,7 +28,7 @@ use quipu_client::linked::{Ledgers, LinkedError, Written};
 use quipu_client::{ClientError, Journal, ReadError, SignedWrite, WriteError};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::operation::Operation;
-use quipu_node::api::http::shared::{Problem, ProblemType};
+use quipu_node::server::{Problem, ProblemType};
 
 use self::key::Key;
 pub(crate) use self::key::{fingerprint, payment_id};

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quipu_client::linked::{Ledgers, LinkedError, Shards};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Policy;
-use quipu_node::api::http::shared::Problem;
+use quipu_node::server::Problem;
 
 use crate::config::Access;
 use crate::planner::Planner;

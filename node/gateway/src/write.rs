@@ -21,9 +21,8 @@ use quipu_ledger::codec;
 use quipu_ledger::limits::{MAX_MEMO_BYTES, MAX_TRANSACTION_BYTES};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Policy;
-use quipu_node::api::http::shared::{
-    BodyFormat, MemoryReservation, Params, Problem, TOO_LARGE, body_format, read_body,
-};
+use quipu_node::api::http::Params;
+use quipu_node::server::{BodyFormat, MemoryReservation, Problem, TOO_LARGE, body_format, read_body};
 
 use self::request::Envelope;
 use crate::auth::Caller;

@@ -9,7 +9,7 @@ use quipu_ledger::intent::{Decision, IntentId};
 use quipu_ledger::link::Link;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::system::system_key;
-use quipu_node::api::http::shared::Problem;
+use quipu_node::server::Problem;
 use serde_json::{Map, Value};
 
 use crate::reply::{Reply, unknown};

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quipu_client::private::PrivateError;
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Condition, Operation};
-use quipu_node::api::http::shared::{Problem, body_format};
+use quipu_node::server::{Problem, body_format};
 use serde_json::{Map, Value};
 
 use super::request::PrivatePutRequest;

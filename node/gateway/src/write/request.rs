@@ -2,8 +2,8 @@
 
 use quipu_client::private::{MAX_READERS, Zeroizing};
 use quipu_ledger::operation::Namespace;
-use quipu_node::api::http::shared::{BodyFormat, Problem};
 use quipu_node::api::http::view::Text;
+use quipu_node::server::{BodyFormat, Problem};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};

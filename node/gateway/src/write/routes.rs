@@ -2,7 +2,7 @@
 #![expect(unused_qualifications, reason = "utoipa generates them for shared parameters")]
 
 use axum::response::Response;
-use quipu_node::api::http::shared::{BodyFormat, Problem, WRONG_MEDIA_TYPE};
+use quipu_node::server::{BodyFormat, Problem, WRONG_MEDIA_TYPE};
 use utoipa::IntoParams;
 
 use super::WriteRequest;
