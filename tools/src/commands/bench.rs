@@ -34,6 +34,7 @@ use load::LoadGenerator;
 use payments::{BenchAsset, DEFAULT_HOT_PERCENT, PAYMENT_BYTES, PaymentIds};
 use presign::{BenchPlan, DEFAULT_MEMORY_MIB, StepQueue};
 use quipu_client::Client;
+use quipu_client::Writer;
 use quipu_client::protocol::{Consistency, Rejection};
 use quipu_crypto::id::Slot;
 use quipu_genesis::development;
@@ -52,7 +53,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
 use crate::rpc::membership::FetchedMembership;
-use crate::rpc::signer::TransactionSigner;
+use crate::rpc::write::long_lifetime;
 use crate::session::keys::refuse_agent;
 use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, block_on};
 
@@ -185,7 +186,7 @@ pub(crate) struct Bench {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = count_up_to(limits::MAX_OPERATIONS))]
     operations: u32,
     /// Put shipments as JSON under `shipment/`, each of which names one of --key-count orders. For `cargo xtask bench
-    /// rules`, which writes those orders.
+    /// ratios --workloads rules`, which writes those orders.
     #[arg(long, value_enum, hide = true, conflicts_with_all = ["workload", "operations"])]
     shipments: Option<Shipments>,
     /// Key distribution for writes and reads (default: fresh for put, zipf for payments, uniform for the other workloads).
@@ -254,7 +255,7 @@ impl Bench {
         let session = Session::open(global, &self.identity)?;
         self.check_options()?;
         let membership = current_membership(&session)?;
-        let mut plan = self.plan(&session, &membership)?;
+        let mut plan = self.plan(presigner(&session, &membership, output))?;
         // Check the transactions and --through before the network is changed.
         if self.workload == Workload::Put {
             plan.check_transaction_size()?;
@@ -336,7 +337,8 @@ impl Bench {
             namespace,
         };
         let (keys, names) = senders.ensure(self.senders, output)?;
-        plan.senders = keys.into_iter().map(|key| plan.signer.for_sender(key)).collect();
+        let signer = |key| presigner(&session.clone().signing_with(key), membership, output);
+        plan.senders = keys.into_iter().map(signer).collect();
         if self.workload == Workload::Payments {
             let owners = names.into_iter().map(|name| Name::new(name).map(Owner::Member));
             let owners = owners.collect::<Result<_, _>>()?;
@@ -480,10 +482,8 @@ impl Bench {
         }
     }
 
-    fn plan(&self, session: &Session, membership: &Membership) -> Result<BenchPlan, CliError> {
+    fn plan(&self, signer: Writer) -> Result<BenchPlan, CliError> {
         let keys = self.keys();
-        let max_lifetime_ms = membership.parameters.max_lifetime_ms;
-        let lifetime = Duration::from_millis(max_lifetime_ms.saturating_sub(max_lifetime_ms / 10));
         let name = match &self.key_space {
             Some(name) => name.clone(),
             None => hex::encode(quipu_crypto::random::bytes::<4>()?),
@@ -500,7 +500,7 @@ impl Bench {
             value_bytes: usize::try_from(self.value_bytes()).unwrap_or(usize::MAX),
             reads: self.reads.unwrap_or(DEFAULT_READ_PERCENT),
             seed: self.seed,
-            signer: TransactionSigner::new(session, Some(lifetime)),
+            signer,
             senders: Vec::new(),
             count: self.operation_count(),
             memory: self.memory.saturating_mul(1024 * 1024),
@@ -539,8 +539,13 @@ fn sample(plan: &BenchPlan) -> Result<Vec<SignedTransaction>, CliError> {
         key: plan.space.fresh_key(number),
         value: vec![0x51; plan.value_bytes],
     };
-    let sign = |number| plan.signer_of(number).sign(vec![put(number)], Vec::new());
+    let sign = |number| Ok(plan.signer_of(number).sign(vec![put(number)])?);
     (0..calibration::SAMPLE_TRANSACTIONS).map(sign).collect()
+}
+
+/// A writer whose transactions last long enough to be signed before the measurement.
+fn presigner(session: &Session, membership: &Membership, output: Output) -> Writer {
+    session.writer(Some(long_lifetime(membership)), Duration::ZERO, output)
 }
 
 /// Builds the workload's initial state.

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::plot::{Axis, AxisTick, Bar, Series, bar_chart, escape_html, format_micros, format_short, line_chart};
 use super::report::{describe_workload, is_several};
 use super::resources::leader;
+use crate::output::format::with_fields;
 
 const STYLE: &str = include_str!("page.css");
 
@@ -56,18 +57,31 @@ fn text_at(value: &Value, pointer: &str) -> String {
     }
 }
 
-fn table(headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
-    let headings: String = headings
-        .iter()
-        .map(|head| format!("<th>{}</th>", escape_html(head)))
-        .collect();
-    let mut out = format!("<div class=\"scroll\"><table><tr>{headings}</tr>");
+/// A column of a table: its heading, the JSON pointer to its value in each row, and how to format that as a number.
+/// Without a format, the value is shown as it is.
+type Column = (&'static str, &'static str, Option<fn(f64) -> String>);
+
+fn table(columns: &[Column], rows: &[Value]) -> String {
+    let mut out = "<div class=\"scroll\"><table><tr>".to_owned();
+    out.extend(
+        columns
+            .iter()
+            .map(|(heading, ..)| format!("<th>{}</th>", escape_html(heading))),
+    );
+    out.push_str("</tr>");
     for row in rows {
-        let cells: String = row.iter().map(|cell| format!("<td>{cell}</td>")).collect();
-        let _ = write!(out, "<tr>{cells}</tr>");
+        let cells = columns.iter().map(|(_, pointer, format)| {
+            let text = format.map_or_else(|| text_at(row, pointer), |format| format_number(row, pointer, format));
+            format!("<td>{text}</td>")
+        });
+        let _ = write!(out, "<tr>{}</tr>", String::from_iter(cells));
     }
     out.push_str("</table></div>\n");
     out
+}
+
+fn format_share(share: f64) -> String {
+    format!("{:.1} %", share * 100.0)
 }
 
 /// Renders the commit, date and machine of a set.
@@ -84,32 +98,30 @@ fn render_machine(machine: Option<&Value>) -> String {
 
 /// All runs in one table.
 fn render_overview(runs: &[Value]) -> String {
-    let row = |run: &Value| {
-        let report = run.get("report").unwrap_or(&Value::Null);
-        let processes = report.get("processes").and_then(Value::as_array);
-        let leader_process = processes.and_then(|all| leader(all)).cloned().unwrap_or_default();
-        vec![
-            text_at(run, "/name"),
-            format_number(report, "/rate", format_short),
-            format_number(report, "/latency_us/p50", format_micros),
-            format_number(report, "/latency_us/p99", format_micros),
-            format_number(report, "/failed", format_short),
-            format_number(report, "/rejected", format_short),
-            format_number(&leader_process, "/written_per_transaction", format_short),
-            format_number(&leader_process, "/cpu_us_per_transaction", format_short),
-        ]
+    let with_leader = |run: &Value| {
+        let processes = run.pointer("/report/processes").and_then(Value::as_array);
+        let leader = processes.and_then(|all| leader(all)).cloned().unwrap_or_default();
+        with_fields(run.clone(), [("leader", leader)])
     };
-    let headings = [
-        "run",
-        "committed/s",
-        "p50",
-        "p99",
-        "failed",
-        "rejected",
-        "bytes/tx, leader",
-        "cpu µs/tx, leader",
+    let columns: &[Column] = &[
+        ("run", "/name", None),
+        ("committed/s", "/report/rate", Some(format_short)),
+        ("p50", "/report/latency_us/p50", Some(format_micros)),
+        ("p99", "/report/latency_us/p99", Some(format_micros)),
+        ("failed", "/report/failed", Some(format_short)),
+        ("rejected", "/report/rejected", Some(format_short)),
+        (
+            "bytes/tx, leader",
+            "/leader/written_per_transaction",
+            Some(format_short),
+        ),
+        (
+            "cpu µs/tx, leader",
+            "/leader/cpu_us_per_transaction",
+            Some(format_short),
+        ),
     ];
-    table(&headings, runs.iter().map(row))
+    table(columns, &Vec::from_iter(runs.iter().map(with_leader)))
 }
 
 /// Renders the comparison with an earlier set, if there is one.
@@ -117,19 +129,16 @@ fn render_comparison(rows: Option<&Value>) -> String {
     let Some(rows) = rows.and_then(Value::as_array).filter(|rows| !rows.is_empty()) else {
         return String::new();
     };
-    let row = |row: &Value| {
-        vec![
-            text_at(row, "/run"),
-            text_at(row, "/figure"),
-            format_number(row, "/before", format_short),
-            format_number(row, "/now", format_short),
-            format_number(row, "/ratio", |ratio| format!("{ratio:.2}")),
-        ]
-    };
-    let headings = ["run", "figure", "before", "now", "ratio"];
+    let columns: &[Column] = &[
+        ("run", "/run", None),
+        ("figure", "/figure", None),
+        ("before", "/before", Some(format_short)),
+        ("now", "/now", Some(format_short)),
+        ("ratio", "/ratio", Some(|ratio| format!("{ratio:.2}"))),
+    ];
     format!(
         "<h2>Compared with an earlier run</h2><p>One run each, so differences of a few percent are noise.</p>{}",
-        table(&headings, rows.iter().map(row))
+        table(columns, rows)
     )
 }
 
@@ -142,38 +151,25 @@ fn render_run(name: &str, report: &Value) -> String {
     let workload = describe_workload(report, |pointer| text_at(report, pointer));
     let mut out = format!("<h2>{title}</h2><p>{workload}</p>");
     out.push_str("<div class=\"tiles\">");
-    let mut tile = |name: &str, value: String| {
+    let mut tile = |name: &str, pointer: &str, format: fn(f64) -> String| {
+        let value = format_number(report, pointer, format);
         let _ = write!(out, "<div>{}<b>{value}</b></div>", escape_html(name));
     };
-    tile("committed a second", format_number(report, "/rate", format_short));
+    tile("committed a second", "/rate", format_short);
     if is_several(report, "/operations") {
-        tile("puts a second", format_number(report, "/puts_per_s", format_short));
+        tile("puts a second", "/puts_per_s", format_short);
     }
-    tile("p50", format_number(report, "/latency_us/p50", format_micros));
-    tile("p99", format_number(report, "/latency_us/p99", format_micros));
-    tile("failed", format_number(report, "/failed", format_short));
-    tile("rejected", format_number(report, "/rejected", format_short));
+    tile("p50", "/latency_us/p50", format_micros);
+    tile("p99", "/latency_us/p99", format_micros);
+    tile("failed", "/failed", format_short);
+    tile("rejected", "/rejected", format_short);
     if report.get("reads").is_some_and(Value::is_object) {
-        tile("reads a second", format_number(report, "/reads/rate", format_short));
-        tile(
-            "read p50",
-            format_number(report, "/reads/latency_us/p50", format_micros),
-        );
+        tile("reads a second", "/reads/rate", format_short);
+        tile("read p50", "/reads/latency_us/p50", format_micros);
     }
-    tile(
-        "of the signature limit",
-        format_number(report, "/ratio_to_verify_limit", |ratio| {
-            format!("{:.1} %", ratio * 100.0)
-        }),
-    );
-    tile(
-        "per synced write",
-        format_number(report, "/ratio_to_synced_writes", format_short),
-    );
-    tile(
-        "a bare put",
-        format_number(report, "/limits/bare_put_us", format_micros),
-    );
+    tile("of the signature limit", "/ratio_to_verify_limit", format_share);
+    tile("per synced write", "/ratio_to_synced_writes", format_short);
+    tile("a bare put", "/limits/bare_put_us", format_micros);
     out.push_str("</div>\n");
     out.push_str(&render_timeline(report));
     out.push_str(&render_latencies(report));
@@ -327,28 +323,17 @@ fn render_processes(report: &Value) -> String {
             bar_chart("Stages", &bars)
         );
     }
-    let row = |process: &Value| {
-        vec![
-            text_at(process, "/name"),
-            format_number(process, "/cpu_us_per_transaction", format_short),
-            format_number(process, "/cpu_user_s", format_short),
-            format_number(process, "/cpu_system_s", format_short),
-            format_number(process, "/written_per_transaction", format_short),
-            format_number(process, "/resident_mib", format_short),
-            format_number(process, "/resident_peak_mib", format_short),
-        ]
-    };
-    let headings = [
-        "process",
-        "cpu µs/tx",
-        "user s",
-        "system s",
-        "written bytes/tx",
-        "MiB",
-        "peak MiB",
+    let columns: &[Column] = &[
+        ("process", "/name", None),
+        ("cpu µs/tx", "/cpu_us_per_transaction", Some(format_short)),
+        ("user s", "/cpu_user_s", Some(format_short)),
+        ("system s", "/cpu_system_s", Some(format_short)),
+        ("written bytes/tx", "/written_per_transaction", Some(format_short)),
+        ("MiB", "/resident_mib", Some(format_short)),
+        ("peak MiB", "/resident_peak_mib", Some(format_short)),
     ];
     out.push_str("<h3>Processes</h3>");
-    out.push_str(&table(&headings, all.iter().map(row)));
+    out.push_str(&table(columns, all));
     for process in all {
         let _ = write!(
             out,
@@ -366,45 +351,31 @@ fn render_stages(process: &Value) -> String {
     let Some(stages) = process.get("stages").and_then(Value::as_array) else {
         return String::new();
     };
-    let row = |stage: &Value| {
-        let at = |pointer: &str| format_number(stage, pointer, format_micros);
-        let mut cells = vec![text_at(stage, "/name")];
-        for kind in ["queue_us", "service_us"] {
-            cells.extend(["mean", "p50", "p99", "max"].map(|name| at(&format!("/{kind}/{name}"))));
-        }
-        cells.extend([
-            text_at(stage, "/mean_batch"),
-            format_number(stage, "/busy_share", |share| format!("{:.1} %", share * 100.0)),
-        ]);
-        cells
-    };
-    let headings = [
-        "stage",
-        "waiting: mean",
-        "p50",
-        "p99",
-        "max",
-        "processing: mean",
-        "p50",
-        "p99",
-        "max",
-        "batch size",
-        "busy",
+    let columns: &[Column] = &[
+        ("stage", "/name", None),
+        ("waiting: mean", "/queue_us/mean", Some(format_micros)),
+        ("p50", "/queue_us/p50", Some(format_micros)),
+        ("p99", "/queue_us/p99", Some(format_micros)),
+        ("max", "/queue_us/max", Some(format_micros)),
+        ("processing: mean", "/service_us/mean", Some(format_micros)),
+        ("p50", "/service_us/p50", Some(format_micros)),
+        ("p99", "/service_us/p99", Some(format_micros)),
+        ("max", "/service_us/max", Some(format_micros)),
+        ("batch size", "/mean_batch", None),
+        ("busy", "/busy_share", Some(format_share)),
     ];
-    table(&headings, stages.iter().map(row))
+    table(columns, stages)
 }
 
 fn render_threads(process: &Value) -> String {
-    let threads = process.get("threads").and_then(Value::as_array).into_iter().flatten();
-    let row = |thread: &Value| {
-        vec![
-            text_at(thread, "/name"),
-            text_at(thread, "/count"),
-            text_at(thread, "/cpu_s"),
-            text_at(thread, "/ready_s"),
-        ]
-    };
-    table(&["threads", "count", "cpu s", "waiting for a cpu s"], threads.map(row))
+    let threads = process.get("threads").and_then(Value::as_array);
+    let columns: &[Column] = &[
+        ("threads", "/name", None),
+        ("count", "/count", None),
+        ("cpu s", "/cpu_s", None),
+        ("waiting for a cpu s", "/ready_s", None),
+    ];
+    table(columns, threads.map_or(&[], Vec::as_slice))
 }
 
 #[cfg(test)]
