@@ -11,6 +11,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use quipu_client::Writer;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::transaction::SignedTransaction;
 use rand::{Rng, RngExt, SeedableRng};
@@ -21,7 +22,6 @@ use super::keys::{BenchRng, KeySpace};
 use super::payments::{BenchAsset, RankedPayment};
 use super::shipments::Shipments;
 use crate::error::CliError;
-use crate::rpc::signer::TransactionSigner;
 
 /// The number of steps that are generated and signed together, if each has one put.
 const CHUNK_STEPS: u64 = 1024;
@@ -76,9 +76,9 @@ pub(super) struct BenchPlan {
     pub(super) reads: u32,
     pub(super) seed: u64,
     /// The signer of the session's member.
-    pub(super) signer: TransactionSigner,
+    pub(super) signer: Writer,
     /// The signers that take turns to sign puts, or that own the accounts. If there are none, `signer` signs all.
-    pub(super) senders: Vec<TransactionSigner>,
+    pub(super) senders: Vec<Writer>,
     pub(super) count: u64,
     /// The memory limit for transactions that are signed but not yet sent, in bytes.
     pub(super) memory: u64,
@@ -86,7 +86,7 @@ pub(super) struct BenchPlan {
 
 impl BenchPlan {
     /// The signer of the put step with this number, which is also the signer of the sender with this number.
-    pub(super) fn signer_of(&self, number: u64) -> &TransactionSigner {
+    pub(super) fn signer_of(&self, number: u64) -> &Writer {
         let turn = usize::try_from(number).ok();
         let turn = turn.and_then(|turn| turn.checked_rem(self.senders.len()));
         turn.and_then(|turn| self.senders.get(turn)).unwrap_or(&self.signer)
@@ -178,11 +178,11 @@ impl BenchPlan {
             UnsignedStep::Ready(step) => Ok(step),
             UnsignedStep::Payment { asset, number, payment } => {
                 let signer = self.signer_of(asset.payer(payment));
-                let signed = signer.sign(asset.operations(number, payment)?, Vec::new())?;
+                let signed = signer.sign(asset.operations(number, payment)?)?;
                 Ok(BenchStep::Payment(Box::new(signed), payment))
             }
             UnsignedStep::Puts { number, puts } => {
-                let signed = self.signer_of(number).sign(puts, Vec::new())?;
+                let signed = self.signer_of(number).sign(puts)?;
                 Ok(BenchStep::Put(Box::new(signed)))
             }
         }
@@ -364,11 +364,7 @@ pub(super) mod tests {
             value_bytes,
             reads: 30,
             seed: 1,
-            signer: TransactionSigner::with(
-                Default::default(),
-                SecretKey::from_seed([1; 32]),
-                Duration::from_secs(60),
-            ),
+            signer: crate::rpc::write::offline_writer(&SecretKey::from_seed([1; 32])),
             senders: Vec::new(),
             count,
             memory: DEFAULT_MEMORY_MIB * 1024 * 1024,
@@ -387,7 +383,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_is_signed_ahead_fits_into_memory() {
+    fn presigned_steps_fit_into_memory() {
         for (value_bytes, wanted, ahead) in [
             (200, 300_000, 300_000),
             (200_000, 300_000, 1_024),
@@ -402,7 +398,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_signed_while_the_rest_is_taken_and_all_of_it_comes_once() {
+    fn steps_beyond_the_memory_limit_are_signed_during_the_run_and_each_comes_once() {
         let all = plan(Workload::Put, 3 * CHUNK_STEPS + 5, 8);
         let plan = Arc::new(BenchPlan {
             memory: 1,

@@ -232,7 +232,7 @@ mod tests {
 
     /// The requester chooses the names, so a name must not be able to hide a line or replace a key.
     #[test]
-    fn who_comes_is_named_by_its_key_and_on_one_line() {
+    fn a_newcomer_is_named_with_its_key_on_one_line() {
         let text = lines(|after| {
             let mut comes = after.nodes[0].clone();
             comes.slot = after.next_slot;

@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_a_lock_is_judged_by_its_own_limits() {
+    fn a_lock_holder_is_judged_by_its_own_limits() {
         let lock = tempfile::NamedTempFile::new().unwrap();
         assert!(lock_holder(lock.path()).is_none());
         lock.as_file().lock().unwrap();
