@@ -6,6 +6,7 @@
 mod balance;
 mod sharded;
 
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -114,11 +115,7 @@ impl Verify {
             );
             return Ok((with_fields(state_json(&proven), [("network", json!(network))]), text));
         }
-        let proof = StateProof::decode(bytes).map_err(|error| {
-            let text = format!("{source}: not a state proof: {error}");
-            CliError::verification("false_proof", text)
-                .hint("do not rely on it; get it again with `quipu get --proof --out`")
-        })?;
+        let proof = StateProof::decode(bytes).map_err(|error| not_a_proof(&source, error))?;
         let proven = proof
             .verify(genesis, &self.demanded.policy())
             .map_err(|error| verification_error(&source, "proof", &error))?;
@@ -274,6 +271,15 @@ impl ProvenRead {
             .map(|file| format!("\nproof         {}", file.display()));
         written.unwrap_or_default()
     }
+}
+
+fn not_a_proof(source: &str, error: impl Display) -> CliError {
+    false_proof(format_args!("{source}: not a state proof: {error}"))
+}
+
+fn false_proof(message: impl Display) -> CliError {
+    CliError::verification("false_proof", message)
+        .hint("do not rely on it; get it again with `quipu get --proof --out`")
 }
 
 fn invalid_response(text: &str) -> CliError {

@@ -8,11 +8,12 @@ use clap::{Args, Subcommand};
 use comfy_table::Table;
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_genesis::NodeFile;
+use quipu_genesis::text::write_node_role;
 use quipu_ledger::membership::{Membership, Node as Listed, NodeRole};
 use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::commands::governance::reconfigure::{ApprovalArgs, Approvers, ChangeArgs, role_name};
+use crate::commands::governance::reconfigure::{ApprovalArgs, Approvers, ChangeArgs};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::json::node_json;
@@ -204,7 +205,7 @@ fn list(global: &GlobalArgs, identity: &IdentityArgs, output: Output) -> Result<
         rows.add_row([
             node.name.clone(),
             node.slot.to_string(),
-            role_name(node.role).to_owned(),
+            write_node_role(node.role).to_owned(),
             node.organisation.clone(),
             node.address.clone(),
             node.key.to_string(),

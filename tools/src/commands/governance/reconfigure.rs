@@ -38,7 +38,7 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::actions::{ActionArgs, ActionPlan, Requested};
 use self::bundle::{check_change, submit_bundle};
-pub(crate) use self::diff::{diff_memberships, printable, role_name, writers_text};
+pub(crate) use self::diff::{diff_memberships, printable, writers_text};
 pub(crate) use self::goal::{Goal, has_keys, require_policy_name};
 pub(crate) use self::inherit::Inheritance;
 pub(crate) use self::names::{ReuseArgs, check_names};
@@ -93,18 +93,21 @@ pub(crate) struct ApprovalArgs {
 impl ApprovalArgs {
     /// Loads the administrators' keys. Fails if there is none.
     pub(crate) fn keys(&self, global: &GlobalArgs) -> Result<Vec<SharedKey>, CliError> {
-        let default_key = global.network.as_ref().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
-        let default_key = default_key.filter(|file| self.administrators.is_empty() && file.is_file());
-        let files = self.administrators.iter().chain(&default_key);
-        let keys = files
-            .map(|file| load_signer(global, file))
-            .collect::<Result<Vec<_>, _>>()?;
+        let keys = administrator_keys(&self.administrators, global.network.as_slice(), global)?;
         if keys.is_empty() {
             return Err(CliError::usage("the change needs an administrator's approval")
                 .hint("pass the key file of an organisation's administrator with --administrator"));
         }
         Ok(keys)
     }
+}
+
+/// Loads the keys in `files` or, if there are none, those of the development networks in `dirs`.
+fn administrator_keys(files: &[PathBuf], dirs: &[PathBuf], global: &GlobalArgs) -> Result<Vec<SharedKey>, CliError> {
+    let defaults = dirs.iter().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
+    let defaults = defaults.filter(|file| files.is_empty() && file.is_file());
+    let files = files.iter().cloned().chain(defaults);
+    files.map(|file| load_signer(global, &file)).collect()
 }
 
 impl ChangeArgs {
@@ -204,7 +207,12 @@ impl ChangeArgs {
             let summary = RequestSummary::of(&bundle, &before.membership);
             if let Some(mut file) = self.sign.clone() {
                 file.as_mut_os_string().push(suffix);
-                return write_request(&file, before.clone(), bundle, summary);
+                write_request(&file, before.clone(), bundle)?;
+                let (json, text) = (
+                    json!({"file": file}),
+                    format!("written to {}; nothing was sent", file.display()),
+                );
+                return Ok(Report { summary, json, text });
             }
             let height = submit(other.as_ref().unwrap_or(session), &before, &bundle, output, timeout).await?;
             Ok(Report::completed(&bundle, summary, height))
@@ -244,22 +252,11 @@ fn unapproved_change(
     Ok(SignedRequest { request, approvals })
 }
 
-fn write_request(
-    file: &Path,
-    before: FetchedMembership,
-    bundle: RequestBundle,
-    summary: RequestSummary,
-) -> Result<Report, CliError> {
-    let request = RequestFile::new_bundle(before.block, bundle).ok_or_else(|| {
-        CliError::general(
-            "protocol",
-            "the node sent a membership block that does not match the request",
-        )
-    })?;
-    request.create_bundle(file, &request_file_header(&request))?;
-    let text = format!("written to {}; nothing was sent", file.display());
-    let json = json!({"file": file});
-    Ok(Report { summary, json, text })
+fn write_request(file: &Path, before: FetchedMembership, bundle: RequestBundle) -> Result<(), CliError> {
+    let mismatch = "the node sent a membership block that does not match the request";
+    let request =
+        RequestFile::new_bundle(before.block, bundle).ok_or_else(|| CliError::general("protocol", mismatch))?;
+    Ok(request.create_bundle(file, &request_file_header(&request))?)
 }
 
 /// Sends the requests that were made for the membership `before`. Returns the height from which the last one is in

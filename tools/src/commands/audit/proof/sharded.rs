@@ -10,7 +10,7 @@ use quipu_ledger::shard::{Bucket, SHARD_PROOF_VERSION, ShardProof, ShardProofErr
 use quipu_ledger::state::StateKey;
 use quipu_ledger::system::system_key;
 
-use super::{ProofArgs, ProvenRead};
+use super::{ProofArgs, ProvenRead, false_proof, not_a_proof};
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::rpc::certification::{verification_error, verify_policy};
@@ -90,7 +90,7 @@ pub(super) fn verify(
     demanded: &VerifyPolicy,
     source: &str,
 ) -> Result<VerifiedState, CliError> {
-    let proof = ShardProof::decode(bytes).map_err(|error| invalid(&format!("{source}: not a state proof: {error}")))?;
+    let proof = ShardProof::decode(bytes).map_err(|error| not_a_proof(source, error))?;
     proof
         .verify(genesis, demanded)
         .map_err(|error| rejection(source, error))
@@ -99,11 +99,6 @@ pub(super) fn verify(
 fn rejection(source: &str, error: ShardProofError) -> CliError {
     match error {
         ShardProofError::Proof(error) => verification_error(source, "proof", &error),
-        other => invalid(&format!("{source}: the proof is invalid: {other}")),
+        other => false_proof(format_args!("{source}: the proof is invalid: {other}")),
     }
-}
-
-fn invalid(message: &str) -> CliError {
-    CliError::verification("false_proof", message)
-        .hint("do not rely on it; get it again with `quipu get --proof --out`")
 }

@@ -6,14 +6,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use quipu_client::change_request::{RequestBundle, RequestFile};
+use quipu_client::change_request::RequestBundle;
 use quipu_client::linked::Ledger;
-use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest};
+use quipu_ledger::governance::{GovernanceAction, GovernanceRequest};
 use serde_json::{Value, json};
 
 use super::bundle::submit_bundle;
+use super::goal::unapproved;
 use super::summary::RequestSummary;
-use super::{DescribeRequest as _, Goal, Inheritance, await_stable_membership, request_file_header, unapproved_change};
+use super::{
+    DescribeRequest as _, Goal, Inheritance, administrator_keys, await_stable_membership, unapproved_change,
+    write_request,
+};
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
@@ -21,8 +25,8 @@ use crate::output::format::read_duration;
 use crate::rpc::chain_time;
 use crate::rpc::levels::read_governance;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::keys::{SharedKey, load_signer};
-use crate::session::{ADMINISTRATOR_KEY_FILE, Session};
+use crate::session::Session;
+use crate::session::keys::SharedKey;
 
 /// The actions that each ledger needs, in the order in which they are sent.
 pub(crate) type ActionPlan = Vec<(Ledger, Vec<GovernanceAction>)>;
@@ -96,7 +100,7 @@ impl ActionArgs {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<Requested, CliError> {
-        let (keys, mut prepared) = (self.keys(dirs, global)?, Vec::new());
+        let (keys, mut prepared) = (administrator_keys(&self.administrators, dirs, global)?, Vec::new());
         // A new shard has the others' members before their rings let buckets move to it.
         plan.sort_by_key(|(ledger, _)| self.inheritance_of(ledger).is_none());
         plan.retain(|(ledger, actions)| !actions.is_empty() || self.inheritance_of(ledger).is_some());
@@ -113,7 +117,7 @@ impl ActionArgs {
                 } else {
                     numbered_file(path, number, name)?
                 };
-                write_file(&path, before, bundle)?;
+                write_request(&path, before, bundle)?;
                 file = Some(path);
             } else {
                 let session = Session::of_ledger(&ledger, global);
@@ -144,13 +148,6 @@ impl ActionArgs {
 
     fn inheritance_of(&self, ledger: &Ledger) -> Option<&Inheritance> {
         self.inheritance.as_deref().filter(|it| it.network == ledger.network())
-    }
-
-    fn keys(&self, dirs: &[PathBuf], global: &GlobalArgs) -> Result<Vec<SharedKey>, CliError> {
-        let defaults = dirs.iter().map(|dir| dir.join(ADMINISTRATOR_KEY_FILE));
-        let defaults = defaults.filter(|file| self.administrators.is_empty() && file.is_file());
-        let files = self.administrators.iter().cloned().chain(defaults);
-        files.map(|file| load_signer(global, &file)).collect()
     }
 
     /// One approved request for each action. The first also has the upgrade that they need.
@@ -188,14 +185,12 @@ impl ActionArgs {
         let mut first = Some(Goal::Level(level).requests(&governance, network, expires_at));
         let bundle = |(action, sequence)| {
             let mut bundle = first.take().unwrap_or_default();
-            let request = GovernanceRequest {
+            bundle.policy = Some(unapproved(GovernanceRequest {
                 network,
                 sequence,
                 expires_at,
                 action,
-            };
-            let approvals = Vec::new();
-            bundle.policy = Some(Approved { request, approvals });
+            }));
             bundle
         };
         let mut bundles = Vec::from_iter(actions.into_iter().zip(governance.next_sequence..).map(bundle));
@@ -222,10 +217,4 @@ fn numbered_file(dir: &Path, number: u32, ledger: &str) -> Result<PathBuf, CliEr
     std::fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
     let name = ledger.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
     Ok(dir.join(format!("{number:04}-{name}.request")))
-}
-
-fn write_file(path: &Path, before: FetchedMembership, bundle: RequestBundle) -> Result<(), CliError> {
-    let file = RequestFile::new_bundle(before.block, bundle);
-    let file = file.ok_or_else(|| CliError::general("protocol", "the node sent the membership of another network"))?;
-    Ok(file.create_bundle(path, &request_file_header(&file))?)
 }

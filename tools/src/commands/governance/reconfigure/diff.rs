@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use quipu_genesis::text::{write_grant, write_lifetime};
-use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation, Parameters};
+use quipu_genesis::text::{write_grant, write_lifetime, write_node_role};
+use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, Organisation, Parameters};
 
 /// Returns one line per difference.
 pub(crate) fn diff_memberships(before: &Membership, after: &Membership) -> Vec<String> {
@@ -131,7 +131,7 @@ fn describe_node(node: &Node) -> String {
     } = node;
     format!(
         "{name} of {organisation}, {} in slot {slot}, at {address}, key {key}",
-        role_name(node.role)
+        write_node_role(node.role)
     )
 }
 
@@ -139,7 +139,7 @@ fn changed_node(old: &Node, new: &Node) -> Vec<String> {
     let name = &old.name;
     let mut lines = Vec::new();
     if old.role != new.role {
-        lines.push(format!("node {name} becomes a {}", role_name(new.role)));
+        lines.push(format!("node {name} becomes a {}", write_node_role(new.role)));
     }
     if old.key != new.key {
         lines.push(format!("the key of node {name} becomes {}, was {}", new.key, old.key));
@@ -164,13 +164,6 @@ fn changed_node(old: &Node, new: &Node) -> Vec<String> {
 }
 
 /// The name of a role in output. Scripts depend on these names.
-pub(crate) const fn role_name(role: NodeRole) -> &'static str {
-    match role {
-        NodeRole::Voter => "voter",
-        NodeRole::Learner => "learner",
-    }
-}
-
 fn describe_member(member: &Member) -> String {
     let Member {
         name,

@@ -1,12 +1,15 @@
 //! The upgrade and the policy that a command asks for, and the checks of whether the chain would accept them.
 
+use std::cmp::Ordering;
 use std::time::Duration;
 
 use quipu_client::change_request::RequestBundle;
 use quipu_client::protocol::ChainGovernance;
 use quipu_client::{Client, ReadOptions};
 use quipu_crypto::id::{NetworkId, TimeMs};
-use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, SYSTEM_NAMESPACE, Upgrade};
+use quipu_ledger::governance::{
+    Approved, GovernanceAction, GovernanceRequest, Level, SYSTEM_NAMESPACE, Upgrade, system_namespace,
+};
 use quipu_ledger::limits::MAX_POLICY_NAMESPACE_BYTES;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
@@ -51,23 +54,19 @@ impl Goal {
             ),
         };
         if governance.level < level {
-            let request = Upgrade {
+            bundle.upgrade = Some(unapproved(Upgrade {
                 network,
                 level,
                 expires_at,
-            };
-            let approvals = Vec::new();
-            bundle.upgrade = Some(Approved { request, approvals });
+            }));
         }
         if let Some(action) = action {
-            let request = GovernanceRequest {
+            bundle.policy = Some(unapproved(GovernanceRequest {
                 network,
                 sequence: governance.next_sequence,
                 expires_at,
                 action,
-            };
-            let approvals = Vec::new();
-            bundle.policy = Some(Approved { request, approvals });
+            }));
         }
         bundle
     }
@@ -88,6 +87,11 @@ impl Goal {
     }
 }
 
+pub(super) const fn unapproved<R>(request: R) -> Approved<R> {
+    let approvals = Vec::new();
+    Approved { request, approvals }
+}
+
 /// Adds the request for controls to `bundle`. A bundle has room for one governance request, so if it has a policy, its
 /// content is returned, to be sent first. The membership change comes last, so no account is older than the controls.
 pub(super) fn add_controls(
@@ -98,14 +102,12 @@ pub(super) fn add_controls(
     expires_at: TimeMs,
 ) -> Option<RequestBundle> {
     let first = bundle.policy.is_some().then(|| std::mem::take(bundle));
-    let request = GovernanceRequest {
+    bundle.policy = Some(unapproved(GovernanceRequest {
         network,
         sequence: governance.next_sequence.saturating_add(first.is_some().into()),
         expires_at,
         action: GovernanceAction::AllowControls(namespace.clone()),
-    };
-    let approvals = Vec::new();
-    bundle.policy = Some(Approved { request, approvals });
+    }));
     first
 }
 
@@ -129,18 +131,10 @@ pub(super) async fn pending(
         // A later request may have replaced them.
         GovernanceAction::SetRules(name, list) => client.rules(name, None, timeout).await? == *list,
         _ => {
-            let (system, key) = (
-                quipu_ledger::system::system_namespace(),
-                GovernanceRequest::key(request.sequence),
-            );
-            let records = client
-                .scan(&system, &key, &ReadOptions::default(), timeout)
-                .await?
-                .items;
-            let mut applied = records
-                .iter()
-                .filter_map(|entry| Approved::<GovernanceRequest>::decode(&entry.value).ok());
-            applied.any(|applied| applied.request.action == request.action)
+            let key = GovernanceRequest::key(request.sequence);
+            let record = client.reader(timeout).get(&system_namespace(), &key).await?;
+            let applied = record.and_then(|entry| Approved::<GovernanceRequest>::decode(&entry.value).ok());
+            applied.is_some_and(|applied| applied.request.action == request.action)
         }
     };
     pending.policy.take_if(|_| is_in_force);
@@ -171,18 +165,15 @@ pub(super) async fn check(
         ));
     }
     let GovernanceAction::SetPolicy(ref namespace, policy) = request.action else {
-        let (text, hint) = match request.sequence.cmp(&governance.next_sequence) {
-            std::cmp::Ordering::Equal => return Ok(()),
-            std::cmp::Ordering::Less => (
-                "another request was applied after this one was written",
-                "request the change again",
-            ),
-            std::cmp::Ordering::Greater => (
+        return match request.sequence.cmp(&governance.next_sequence) {
+            Ordering::Equal => Ok(()),
+            Ordering::Less => Err(stale_error()),
+            Ordering::Greater => Err(CliError::refused(
+                Detail::WrongSequence,
                 "an earlier request has not been sent yet",
-                "send the request files in order",
-            ),
+            )
+            .hint("send the request files in order")),
         };
-        return Err(CliError::refused(Detail::WrongSequence, text).hint(hint));
     };
     require_policy_name(namespace)?;
     if let Some(other) = governance.policy(namespace) {
@@ -193,8 +184,7 @@ pub(super) async fn check(
         return Err(CliError::refused(Detail::PolicyExists, text).hint("choose another name"));
     }
     if request.sequence != governance.next_sequence {
-        let text = "another request was applied after this one was written";
-        return Err(CliError::refused(Detail::WrongSequence, text).hint("request the change again"));
+        return Err(stale_error());
     }
     for name in [namespace.clone()].into_iter().chain(policy.companion(namespace)) {
         let problem = if membership.rights(&name).is_some() {
@@ -212,6 +202,11 @@ pub(super) async fn check(
             .hint("a policy must hold from the first key on; choose another name"));
     }
     Ok(())
+}
+
+fn stale_error() -> CliError {
+    let text = "another request was applied after this one was written";
+    CliError::refused(Detail::WrongSequence, text).hint("request the change again")
 }
 
 /// Fails if a namespace of this name can have no policy.

@@ -4,9 +4,10 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quipu_client::Client;
 use quipu_ledger::governance::Level;
-use quipu_ledger::membership::Membership;
+use quipu_ledger::membership::{Membership, Node};
 
 use super::printable;
 use crate::error::CliError;
@@ -22,14 +23,8 @@ pub(super) async fn require_level(
     level: Level,
     timeout: Duration,
 ) -> Result<(), CliError> {
-    let requests = Vec::from_iter(membership.nodes.iter().map(|node| {
-        let (client, slot) = (client.clone(), node.slot);
-        tokio::spawn(async move { client.node_levels(slot, timeout.min(NODE_TIMEOUT)).await.ok() })
-    }));
-    let mut responses = Vec::new();
-    for request in requests {
-        responses.push(request.await.ok().flatten());
-    }
+    let request = async |node: &Node| client.node_levels(node.slot, timeout.min(NODE_TIMEOUT)).await.ok();
+    let responses = join_all(membership.nodes.iter().map(request)).await;
     let mut problems = Vec::new();
     for (node, response) in membership.nodes.iter().zip(&responses) {
         let highest = match response {
