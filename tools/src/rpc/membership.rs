@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use quipu_client::protocol::Unavailable;
-use quipu_client::{Client, ReadError};
+use quipu_client::protocol::{Entry, Unavailable};
+use quipu_client::{Client, ReadError, ReadOptions};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::{Block, Items};
+use quipu_ledger::governance::system_namespace;
 use quipu_ledger::membership::{Membership, MembershipRecord};
 
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -108,4 +109,10 @@ impl FetchedMembership {
             MembershipRecord::Final { request, .. } => Some((*request, true)),
         }
     }
+}
+
+/// Reads all records of the system namespace whose keys start with `prefix`.
+pub(crate) async fn system_records(client: &Client, prefix: &str, timeout: Duration) -> Result<Vec<Entry>, CliError> {
+    let (system, all) = (system_namespace(), ReadOptions::default());
+    Ok(client.scan(&system, prefix.as_bytes(), &all, timeout).await?.items)
 }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_client::ReadOptions;
 use quipu_client::linked::{Ledger, LinkedError};
 use quipu_client::protocol::{ChainGovernance, Consistency, Entry};
 use quipu_crypto::id::NetworkId;
@@ -12,9 +11,8 @@ use quipu_ledger::link::Contact;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::rule_list::{RULES_PREFIX, RuleList};
 use quipu_ledger::shard::{Bucket, Ring, ShardRecord};
-use quipu_ledger::system::system_namespace;
 
-use super::membership::FetchedMembership;
+use super::membership::{FetchedMembership, system_records};
 use super::shards::Rings;
 use crate::error::CliError;
 use crate::session::Session;
@@ -76,14 +74,10 @@ impl Shard {
         if parts.is_empty() {
             return Ok(None);
         }
-        let (system, options) = (system_namespace(), ReadOptions::default());
-        let records = session
-            .client
-            .scan(&system, RULES_PREFIX.as_bytes(), &options, timeout)
-            .await?;
+        let records = system_records(&session.client, RULES_PREFIX, timeout).await?;
         let decode = |entry: &Entry| RuleList::namespace_of(&entry.key).zip(RuleList::decode(&entry.value).ok());
         Ok(Some(Self {
-            rules: records.items.iter().filter_map(decode).collect(),
+            rules: records.iter().filter_map(decode).collect(),
             current: FetchedMembership::read(&session.client, timeout).await?,
             governance: ledger.governance().await?,
             contacts: ledger.contacts().await?,

@@ -23,7 +23,7 @@ use crate::output::Output;
 use crate::output::format::{bytes_json, read_bytes, to_json, with_fields};
 use crate::rpc::locks::LockHolder;
 use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_shard};
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// Read the value of a key.
 #[derive(Args, Debug)]
@@ -58,8 +58,7 @@ impl Get {
         let (namespace, consistency) = (&self.reading.namespace, self.reading.consistency.into());
         let key = read_bytes(&self.key, self.reading.hex)?;
         let session = Session::open(global, &self.reading.identity)?;
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-        let found = run_with_ledgers(&session, global, timeout, async |ledgers| {
+        let found = run_with_ledgers(&session, global, session.read_timeout(), async |ledgers| {
             let found = match unless_sharded(ledgers, namespace, consistency, self.find(&session, &key)).await? {
                 Routed::Ordinary(found) => found,
                 Routed::Sharded(shards) => self.find_on_shard(&shards, global, &key).await?,

@@ -19,7 +19,7 @@ use crate::output::{Output, describe};
 use crate::rpc::origin::TransactionOrigin;
 use crate::rpc::origin::fetch::OriginFetcher;
 use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_missing, with_shard};
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// Read all versions of a key, oldest first.
 #[derive(Args, Debug)]
@@ -63,8 +63,7 @@ impl History {
         let (namespace, consistency) = (&self.reading.namespace, self.reading.consistency.into());
         let key = read_bytes(&self.key, self.reading.hex)?;
         let session = Session::open(global, &self.reading.identity)?;
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-        let page = run_with_ledgers(&session, global, timeout, async |ledgers| {
+        let page = run_with_ledgers(&session, global, session.read_timeout(), async |ledgers| {
             let page = match unless_sharded(ledgers, namespace, consistency, self.list(&session, &key)).await? {
                 Routed::Ordinary(listing) => self.render(&session, output, &key, listing, None).await?,
                 Routed::Sharded(shards) => self.read_from_shards(&shards, global, output, &key).await?,

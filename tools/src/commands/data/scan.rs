@@ -20,7 +20,7 @@ use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{bytes_json, read_bytes, to_json, with_fields};
 use crate::rpc::shards::{Routed, run_with_ledgers, unless_sharded, with_shard};
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// List the keys that start with a prefix, in order, from the state at one height.
 #[derive(Args, Debug)]
@@ -95,7 +95,7 @@ impl Scan {
         self.check_provable()?;
         let namespace = self.reading.namespace.as_str();
         let session = Session::open(global, &self.reading.identity)?;
-        let ((range, after), timeout) = (self.range()?, global.timeout.unwrap_or(READ_TIMEOUT));
+        let ((range, after), timeout) = (self.range()?, session.read_timeout());
         let page = run_with_ledgers(&session, global, timeout, async |ledgers| {
             let ordinary = self.fetch_page(&session, &range, after.clone());
             let page =

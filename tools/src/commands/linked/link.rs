@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quipu_client::ReadOptions;
 use quipu_client::linked::{Ledger, Ledgers};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::codec::DecodeError;
@@ -11,7 +10,6 @@ use quipu_ledger::display::escape_inline;
 use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::shard::{RING_PREFIX, Ring};
-use quipu_ledger::system::system_namespace;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -21,6 +19,7 @@ use crate::commands::governance::reconfigure::{ActionArgs, Requested};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
+use crate::rpc::membership::system_records;
 use crate::session::ledgers::LedgerArgs;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, genesis_of};
 
@@ -78,7 +77,7 @@ pub(crate) struct Remove {
     #[command(flatten)]
     approval: ActionArgs,
     #[command(flatten)]
-    identity: crate::args::IdentityArgs,
+    identity: IdentityArgs,
 }
 
 /// Accepts an HTTP or HTTPS URL of at most 256 bytes.
@@ -196,13 +195,7 @@ pub(super) fn report(requested: &Requested, unchanged: &str, output: Output) -> 
 
 /// Whether both ledgers are shards of a namespace, or were and `own` still has buckets to hand over or to receive.
 async fn is_needed_by_shards(own: &Ledger, other: NetworkId) -> Result<bool, CliError> {
-    let (system, all) = (system_namespace(), ReadOptions::default());
-    for entry in own
-        .client
-        .scan(&system, RING_PREFIX.as_bytes(), &all, own.timeout)
-        .await?
-        .items
-    {
+    for entry in system_records(&own.client, RING_PREFIX, own.timeout).await? {
         let namespace = Ring::namespace_of(&entry.key).ok_or(DecodeError::Malformed)?;
         let (ring, record) = (Ring::decode(&entry.value)?, own.shard_record(&namespace).await?);
         let is_settled =

@@ -21,7 +21,7 @@ use crate::output::format::{read_block_ref, read_duration, to_json, with_fields}
 use crate::rpc::certification;
 use crate::rpc::certification::ProofResult;
 use crate::rpc::shards::{Rings, run_with_ledgers};
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// Fetch the receipt of a transaction and write it to a file.
 #[derive(Args, Debug)]
@@ -54,7 +54,7 @@ impl Get {
         let session = Session::open(global, &self.identity)?;
         session.require_certificates()?;
         let policy = self.witnesses.as_deref().map(read_policy).transpose()?;
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = session.read_timeout();
         let ((proven, bytes), shard) = run_with_ledgers(&session, global, timeout, async |ledgers| {
             let given = ledgers.first();
             let (fetched, rings) = tokio::join!(self.fetch_verified(&session, timeout), Rings::read(given, timeout));

@@ -28,7 +28,7 @@ use crate::rpc::origin::fetch::OriginFetcher;
 use crate::rpc::origin::{TransactionOrigin, operation_lines};
 use crate::rpc::refusal::{read_detail, read_rule};
 use crate::rpc::shards::{Rings, run_with_ledgers, with_shard};
-use crate::session::{READ_TIMEOUT, Session, genesis_of};
+use crate::session::{Session, genesis_of};
 
 /// Show the status of a transaction: applied, failed, not executed but still possible, or no longer possible. Exits
 /// with 4 in the last two cases.
@@ -56,8 +56,7 @@ impl Show {
             return show_unexecuted(json, &signed, output);
         }
         let session = Session::open(global, &self.identity)?;
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
-        run_with_ledgers(&session, global, timeout, async |ledgers| {
+        run_with_ledgers(&session, global, session.read_timeout(), async |ledgers| {
             self.look_up(ledgers, global, output).await
         })
     }

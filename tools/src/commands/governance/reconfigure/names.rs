@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
+use quipu_client::Client;
 use quipu_client::protocol::ChainGovernance;
-use quipu_client::{Client, ReadOptions};
-use quipu_ledger::governance::{Level, system_namespace};
+use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::rule_list::RULES_PREFIX;
 
 use crate::error::CliError;
 use crate::rpc::levels::read_governance;
-use crate::rpc::membership::FetchedMembership;
+use crate::rpc::membership::{FetchedMembership, system_records};
 
 /// The consent to reuse a name.
 #[derive(Args, Clone, Copy, Debug, Default)]
@@ -70,7 +70,7 @@ pub(crate) async fn check_names(
     }
     let governance = read_governance(client, before, timeout).await?;
     if governance.policies.is_empty() {
-        if governance.level < Level::RULES || !has_rules(client, timeout).await? {
+        if governance.level < Level::RULES || system_records(client, RULES_PREFIX, timeout).await?.is_empty() {
             return Ok(Vec::new());
         }
         added.retain(|owner| matches!(owner, Owner::Organisation(_)));
@@ -87,12 +87,6 @@ pub(crate) async fn check_names(
     }
     reused.sort_unstable();
     Ok(reused)
-}
-
-async fn has_rules(client: &Client, timeout: Duration) -> Result<bool, CliError> {
-    let (system, options) = (system_namespace(), ReadOptions::default());
-    let records = client.scan(&system, RULES_PREFIX.as_bytes(), &options, timeout).await?;
-    Ok(!records.items.is_empty())
 }
 
 /// Everyone in `membership` who can own something.

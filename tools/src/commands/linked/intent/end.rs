@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
-use quipu_client::ReadOptions;
 use quipu_client::linked::{Ledger, Ledgers, LinkedError};
 use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, REQUEST_PREFIX};
 use quipu_ledger::intent::{Decision, Intent, IntentId, IntentStatus};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::step::{Authority, Step};
-use quipu_ledger::system::system_namespace;
 use serde_json::json;
 
 use super::show::{find_open, status_row};
@@ -18,6 +16,7 @@ use crate::commands::governance::reconfigure::ActionArgs;
 use crate::commands::linked::link::report;
 use crate::error::CliError;
 use crate::output::Output;
+use crate::rpc::membership::system_records;
 use crate::session::SUBMIT_TIMEOUT;
 use crate::session::ledgers::LedgerArgs;
 
@@ -93,12 +92,7 @@ impl End {
 
 /// The sequence number of the applied request with this action.
 async fn find_request(ledger: &Ledger, action: &GovernanceAction) -> Result<Option<u64>, CliError> {
-    let (system, all) = (system_namespace(), ReadOptions::default());
-    let records = ledger
-        .client
-        .scan(&system, REQUEST_PREFIX.as_bytes(), &all, ledger.timeout)
-        .await?
-        .items;
+    let records = system_records(&ledger.client, REQUEST_PREFIX, ledger.timeout).await?;
     let mut requests = records
         .iter()
         .filter_map(|entry| Approved::<GovernanceRequest>::decode(&entry.value).ok());
