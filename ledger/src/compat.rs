@@ -168,6 +168,22 @@ pub(crate) mod in_verify {
     };
 }
 
+/// Defines methods under their released names. Each one calls the method that follows its `=`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! renamed_methods {
+    ($(impl $type:ty $(where [$($generics:tt)*])? {
+        $($($word:ident)+ ($($argument:ident: $argument_type:ty),*) $(-> $result:ty)? = $current:ident;)*
+    })*) => {$(
+        impl $(<$($generics)*>)? $type {$(
+            #[doc(hidden)]
+            pub $($word)+ ($($argument: $argument_type),*) $(-> $result)? {
+                Self::$current($($argument),*)
+            }
+        )*}
+    )*};
+}
+
 mod methods {
     use quipu_crypto::hash::Hash;
     use quipu_crypto::id::{Height, NetworkId};
@@ -181,101 +197,47 @@ mod methods {
     use crate::rules::{Ancestors, BlockValidationError, ChainTip, ProposerSignatures};
     use crate::state::{DigestMode, PriorValue, StoredValue};
 
-    impl DigestMode {
-        #[doc(hidden)]
-        pub fn held(self, stored: StoredValue) -> PriorValue {
-            self.prior_value(stored)
+    renamed_methods! {
+        impl DigestMode {
+            fn held(self: Self, stored: StoredValue) -> PriorValue = prior_value;
         }
-    }
-
-    impl ProposerSignatures {
-        #[doc(hidden)]
-        pub fn forget(&mut self, last: Height) {
-            self.discard_up_to(last);
+        impl ProposerSignatures {
+            fn forget(self: &mut Self, last: Height) = discard_up_to;
         }
-    }
-
-    impl ChainTip {
-        #[doc(hidden)]
-        pub fn asked(&self) -> Option<Hash> {
-            self.pending_change()
+        impl ChainTip {
+            fn asked(self: &Self) -> Option<Hash> = pending_change;
+            fn check_signed(self: &Self, block: &Block, ancestors: &dyn Ancestors)
+                -> Result<Self, BlockValidationError> = check_except_signature;
+            fn check_among(self: &Self, block: &Block, ancestors: &dyn Ancestors)
+                -> Result<Self, BlockValidationError> = check_with_ancestors;
         }
-
-        #[doc(hidden)]
-        pub fn check_signed(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, BlockValidationError> {
-            self.check_except_signature(block, ancestors)
+        impl Reason {
+            const fn is_last_word(self: Self) -> bool = is_definitive;
         }
-
-        #[doc(hidden)]
-        pub fn check_among(&self, block: &Block, ancestors: &dyn Ancestors) -> Result<Self, BlockValidationError> {
-            self.check_with_ancestors(block, ancestors)
+        impl ReceiptError {
+            const fn is_lie(self: &Self) -> bool = is_invalid;
         }
-    }
-
-    impl Reason {
-        #[doc(hidden)]
-        pub const fn is_last_word(self) -> bool {
-            self.is_definitive()
+        impl VerifiedCertification {
+            fn meet(self: &Self, demands: &VerifyPolicy) -> Result<(), ReceiptError> = check_policy;
         }
-    }
-
-    impl ReceiptError {
-        #[doc(hidden)]
-        pub const fn is_lie(&self) -> bool {
-            self.is_invalid()
+        impl Certification {
+            fn judge(self: &Self, genesis: &Block, trust: Option<(Height, Hash)>)
+                -> Result<VerifiedCertification, ReceiptError> = verify;
         }
-    }
-
-    impl VerifiedCertification {
-        #[doc(hidden)]
-        pub fn meet(&self, demands: &VerifyPolicy) -> Result<(), ReceiptError> {
-            self.check_policy(demands)
+        impl StateProofError {
+            const fn is_lie(self: &Self) -> bool = is_invalid;
         }
-    }
-
-    impl Certification {
-        #[doc(hidden)]
-        pub fn judge(
-            &self,
-            genesis: &Block,
-            trust: Option<(Height, Hash)>,
-        ) -> Result<VerifiedCertification, ReceiptError> {
-            self.verify(genesis, trust)
+        impl Journal {
+            fn keep(self: &mut Self, current: &mut InMemoryEntries, entries: &[JournalEntry]) = append_in_memory;
         }
-    }
-
-    impl StateProofError {
-        #[doc(hidden)]
-        pub const fn is_lie(&self) -> bool {
-            self.is_invalid()
+        impl Subtree {
+            fn holds(bits: &[u8; 32], index: u64) -> bool = is_active;
         }
-    }
-
-    impl Journal {
-        #[doc(hidden)]
-        pub fn keep(&mut self, current: &mut InMemoryEntries, entries: &[JournalEntry]) {
-            self.append_in_memory(current, entries);
+        impl JournalEntry {
+            const fn holds(self: &Self) -> bool = starts_active;
         }
-    }
-
-    impl Subtree {
-        #[doc(hidden)]
-        pub fn holds(bits: &[u8; 32], index: u64) -> bool {
-            Self::is_active(bits, index)
-        }
-    }
-
-    impl JournalEntry {
-        #[doc(hidden)]
-        pub const fn holds(&self) -> bool {
-            self.starts_active()
-        }
-    }
-
-    impl Misbehaviour {
-        #[doc(hidden)]
-        pub fn judge(&self, network: NetworkId) -> Result<Offence, EvidenceError> {
-            self.check_conflict(network)
+        impl Misbehaviour {
+            fn judge(self: &Self, network: NetworkId) -> Result<Offence, EvidenceError> = check_conflict;
         }
     }
 }
@@ -300,54 +262,24 @@ mod store_methods {
         ) -> Result<Option<T>, StoreError> {
             self.try_read_cached(read)
         }
-
-        #[doc(hidden)]
-        pub fn promises(&self) -> Result<BTreeMap<Slot, PeerWatermarkRecord>, StoreError> {
-            self.peer_watermarks()
-        }
-
-        #[doc(hidden)]
-        pub fn load_now(&self) -> Result<StoreStats, StoreError> {
-            self.stats()
-        }
-
-        #[doc(hidden)]
-        pub fn longest_memory(&self) -> Result<u64, StoreError> {
-            self.replay_window_ms()
-        }
-
-        #[doc(hidden)]
-        pub fn renew(dir: &Path, incarnation: Incarnation) -> Result<(), OpenError> {
-            Self::reset_incarnation(dir, incarnation)
-        }
-
-        #[doc(hidden)]
-        pub fn standing(&self) -> Result<StoreSummary, StoreError> {
-            self.summary()
-        }
-
-        #[doc(hidden)]
-        pub fn cut_at_opening(&self) -> bool {
-            self.had_corrupt_tail()
-        }
-
-        #[doc(hidden)]
-        pub fn past(&self, first: Height, last: Height, max_bytes: usize) -> Result<Vec<BackfillBlock>, StoreError> {
-            self.backfill_blocks(first, last, max_bytes)
-        }
     }
 
-    impl UncachedReader {
-        #[doc(hidden)]
-        pub fn look(&self, height: Height, hash: Hash) -> Result<OnDisk, StoreError> {
-            self.check_block(height, hash)
+    renamed_methods! {
+        impl Store {
+            fn promises(self: &Self) -> Result<BTreeMap<Slot, PeerWatermarkRecord>, StoreError> = peer_watermarks;
+            fn load_now(self: &Self) -> Result<StoreStats, StoreError> = stats;
+            fn longest_memory(self: &Self) -> Result<u64, StoreError> = replay_window_ms;
+            fn renew(dir: &Path, incarnation: Incarnation) -> Result<(), OpenError> = reset_incarnation;
+            fn standing(self: &Self) -> Result<StoreSummary, StoreError> = summary;
+            fn cut_at_opening(self: &Self) -> bool = had_corrupt_tail;
+            fn past(self: &Self, first: Height, last: Height, max_bytes: usize)
+                -> Result<Vec<BackfillBlock>, StoreError> = backfill_blocks;
         }
-    }
-
-    impl StoreError {
-        #[doc(hidden)]
-        pub const fn may_pass(&self) -> bool {
-            self.is_transient()
+        impl UncachedReader {
+            fn look(self: &Self, height: Height, hash: Hash) -> Result<OnDisk, StoreError> = check_block;
+        }
+        impl StoreError {
+            const fn may_pass(self: &Self) -> bool = is_transient;
         }
     }
 }

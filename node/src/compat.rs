@@ -312,12 +312,12 @@ pub(crate) mod in_start {
 }
 
 mod methods {
-    use std::hash::Hash;
     use std::time::{Duration, Instant};
 
     use quipu_client::protocol::ResponseBody;
     use quipu_consensus::input::{PersistSeq, SessionId};
     use quipu_consensus::message::Message;
+    use quipu_crypto::hash::Hash;
     use quipu_crypto::id::{BlockId, Height, Slot, TimeMs, TransactionId};
     use quipu_crypto::key::PublicKey;
     use quipu_crypto::signature::{Signature, SignedHash};
@@ -356,343 +356,116 @@ mod methods {
     use crate::validation::signature_pool::SignaturePool;
     use crate::validation::{CommitSignature, MessageValidator, TipUpdate, ValidatedBlock, ValidationError};
 
-    impl SystemdNotifier {
-        #[doc(hidden)]
-        pub fn stops(&self) {
-            self.stopping();
+    quipu_ledger::renamed_methods! {
+        impl SystemdNotifier {
+            fn stops(self: &Self) = stopping;
         }
-    }
-
-    impl Health {
-        #[doc(hidden)]
-        pub fn takes_part(&self, running: NodeHandles) {
-            self.set_running(running);
+        impl Health {
+            fn takes_part(self: &Self, running: NodeHandles) = set_running;
         }
-    }
-
-    impl<O: SyncEnvironment> SyncPeers<O> {
-        #[doc(hidden)]
-        pub fn leave_out(&mut self, signer: PublicKey, reason: &str) {
-            self.ban_for_unusable_snapshot(signer, reason);
+        impl SyncPeers<O> where [O: SyncEnvironment] {
+            fn leave_out(self: &mut Self, signer: PublicKey, reason: &str) = ban_for_unusable_snapshot;
+            fn blame(self: &mut Self, deceit: &InvalidSyncData, liar: PublicKey) = ban_for_invalid_data;
+            fn honest(self: &Self) -> usize = usable_count;
+            fn pass(self: &mut Self) = next_peer;
+            fn turn(self: &Self) -> Option<PublicKey> = current_key;
+            fn shown(self: &mut Self, store: &Store, enough: Height)
+                -> Result<Height, StateSyncError> = verified_height;
+            fn newest(self: &Self) -> Option<Height> = highest_reported_height;
+            const fn outside(self: &Self) -> &O = environment;
         }
-
-        #[doc(hidden)]
-        pub fn blame(&mut self, deceit: &InvalidSyncData, liar: PublicKey) {
-            self.ban_for_invalid_data(deceit, liar);
+        impl Survivor {
+            fn go_on(self: Self, request: SignedRecovery) -> Result<RecoverySummary, RecoverError> = force_recover;
         }
-
-        #[doc(hidden)]
-        pub fn honest(&self) -> usize {
-            self.usable_count()
+        impl LogFilter {
+            fn now(self: &Self) -> String = current;
         }
-
-        #[doc(hidden)]
-        pub fn pass(&mut self) {
-            self.next_peer();
+        impl EquivocationDetector {
+            fn suspect(self: &mut Self, found: Option<EvidenceCandidate>) = push_candidate;
+            fn certificate(self: &mut Self, header: &Header, certificate: &Certificate) = record_certificate;
+            fn vote(self: &mut Self, vote: (VoteStatement, Signature)) = record_vote;
+            fn opening(self: &mut Self, block: &Block, last: BlockId) = record_opening_votes;
+            fn block(self: &mut Self, header: &Header, signature: Option<Signature>) = record_header;
         }
-
-        #[doc(hidden)]
-        pub fn turn(&self) -> Option<PublicKey> {
-            self.current_key()
+        impl SignatureCache {
+            fn are_good(self: &Self, claims: &[SignedHash]) -> bool = are_valid;
         }
-
-        #[doc(hidden)]
-        pub fn shown(&mut self, store: &Store, enough: Height) -> Result<Height, StateSyncError> {
-            self.verified_height(store, enough)
+        impl SharedStatus {
+            fn keep(self: &Self, block: &Block, results: &[TransactionResult]) = cache_block;
+            fn since_turn(self: &Self) -> Duration = since_last_tick;
+            fn turn(self: &Self) = record_tick;
         }
-
-        #[doc(hidden)]
-        pub fn newest(&self) -> Option<Height> {
-            self.highest_reported_height()
+        impl StageLatency {
+            fn served(self: &Self, begun: Instant, count: u64) = record_batch;
         }
-
-        #[doc(hidden)]
-        pub const fn outside(&self) -> &O {
-            self.environment()
+        impl Responder {
+            fn give(self: Self, answer: ResponseBody) = respond;
         }
-    }
-
-    impl Survivor {
-        #[doc(hidden)]
-        pub fn go_on(self, request: SignedRecovery) -> Result<RecoverySummary, RecoverError> {
-            self.force_recover(request)
+        impl Replica {
+            fn flow(self: &mut Self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) = advance;
+            fn hands_over(self: &Self) -> bool = can_transfer_leadership;
         }
-    }
-
-    impl LogFilter {
-        #[doc(hidden)]
-        pub fn now(&self) -> String {
-            self.current()
+        impl Keyring {
+            fn suffice(self: &Self, slot: Slot, membership: &Membership) -> bool = has_all_keys;
         }
-    }
-
-    impl EquivocationDetector {
-        #[doc(hidden)]
-        pub fn suspect(&mut self, found: Option<EvidenceCandidate>) {
-            self.push_candidate(found);
+        impl MessageValidator {
+            fn certificate(
+                self: &mut Self, stored: &dyn Ancestors, certificate: &Certificate, shown: Option<SignedHeader>
+            ) -> Result<bool, ValidationError> = validate_certificate;
+            fn signed(self: &mut Self, from: Slot, block: BlockId, outgoing: bool, signature: Signature)
+                -> Result<Option<CommitSignature>, ValidationError> = validate_commit_signature;
+            fn inspect(self: &mut Self, stored: &dyn Ancestors, from: Slot, message: Message<BlockBytes>)
+                -> Result<Message<ChainBlock>, ValidationError> = validate;
+            fn remember(self: &mut Self, known: ValidatedBlock) = cache_block;
+            fn hear(self: &mut Self, news: TipUpdate) = on_tip_update;
+            fn suspicions(self: &mut Self) -> Vec<EvidenceCandidate> = take_evidence_candidates;
+            fn contradiction(self: &mut Self) -> Option<CertifiedFork> = take_fork;
+            fn remembering(self: Self, most: usize) -> Self = with_cache_limit;
         }
-
-        #[doc(hidden)]
-        pub fn certificate(&mut self, header: &Header, certificate: &Certificate) {
-            self.record_certificate(header, certificate);
+        impl DurabilityBarrier<T> where [T] {
+            fn open(self: &mut Self, seq: PersistSeq) -> impl Iterator<Item = T> + '_ = release;
+            fn pass(self: &mut Self, after: Option<PersistSeq>, message: T) -> Option<T> = pass_or_hold;
         }
-
-        #[doc(hidden)]
-        pub fn vote(&mut self, vote: (VoteStatement, Signature)) {
-            self.record_vote(vote);
+        impl Quotas<K> where [K: Copy + Eq + std::hash::Hash] {
+            fn take(self: &mut Self, sender: K, bytes: usize) = acquire;
+            fn give_back(self: &mut Self, sender: &K, bytes: usize) = release;
+            const fn held(self: &Self) -> Capacity = used;
         }
-
-        #[doc(hidden)]
-        pub fn opening(&mut self, block: &Block, last: BlockId) {
-            self.record_opening_votes(block, last);
+        impl EvidenceFiles {
+            fn look_again(self: &mut Self) -> Result<Vec<VerifiedEvidence>, EvidenceFilesError> = recheck_pending;
+            fn take(self: &mut Self, suspicion: EvidenceCandidate)
+                -> Result<Option<VerifiedEvidence>, EvidenceFilesError> = examine;
         }
-
-        #[doc(hidden)]
-        pub fn block(&mut self, header: &Header, signature: Option<Signature>) {
-            self.record_header(header, signature);
+        impl IngressReceiver {
+            fn disbelieve(self: &Self, slot: Slot) = mark_untrusted;
+            fn batch(self: &Self) -> Option<Vec<QueuedTransaction>> = next_batch;
         }
-    }
-
-    impl SignatureCache {
-        #[doc(hidden)]
-        pub fn are_good(&self, claims: &[SignedHash]) -> bool {
-            self.are_valid(claims)
+        impl IngressSender {
+            fn forwarded(self: &Self, slot: Slot, session: SessionId, transactions: Vec<TransactionBytes>)
+                -> Vec<TransactionId> = offer_forwarded;
         }
-    }
-
-    impl SharedStatus {
-        #[doc(hidden)]
-        pub fn keep(&self, block: &Block, results: &[TransactionResult]) {
-            self.cache_block(block, results);
+        impl Divergence {
+            fn keep(self: &Self, store: &Store) -> String = save_evidence;
         }
-
-        #[doc(hidden)]
-        pub fn since_turn(&self) -> Duration {
-            self.since_last_tick()
+        impl CorruptionReporter {
+            fn ask(self: &Self, height: Height, hash: Hash) -> bool = request_repair;
+            fn tell(self: &Self, error: &StoreError) -> bool = report;
+            fn tally(self: &Self) -> &CorruptionStats = stats;
         }
-
-        #[doc(hidden)]
-        pub fn turn(&self) {
-            self.record_tick();
+        impl CorruptionStats {
+            fn passed(self: &Self) -> Option<TimeMs> = last_scrub_time;
         }
-    }
-
-    impl StageLatency {
-        #[doc(hidden)]
-        pub fn served(&self, begun: Instant, count: u64) {
-            self.record_batch(begun, count);
+        impl ForkTracker {
+            fn judge(self: &mut Self, stored: &dyn Ancestors, end: Height, certificate: &Certificate)
+                = observe_certificate;
+            fn see(self: &mut Self, stored: &dyn Ancestors, end: Height, hash: Hash, shown: &SignedHeader)
+                = observe_header;
         }
-    }
-
-    impl Responder {
-        #[doc(hidden)]
-        pub fn give(self, answer: ResponseBody) {
-            self.respond(answer);
+        impl CertifiedFork {
+            fn keep(self: &Self, store: &Store) -> String = save_evidence;
         }
-    }
-
-    impl Replica {
-        #[doc(hidden)]
-        pub fn flow(&mut self, moment: &mut StepContext<'_>, out: &mut Vec<Action>) {
-            self.advance(moment, out);
-        }
-
-        #[doc(hidden)]
-        pub fn hands_over(&self) -> bool {
-            self.can_transfer_leadership()
-        }
-    }
-
-    impl Keyring {
-        #[doc(hidden)]
-        pub fn suffice(&self, slot: Slot, membership: &Membership) -> bool {
-            self.has_all_keys(slot, membership)
-        }
-    }
-
-    impl MessageValidator {
-        #[doc(hidden)]
-        pub fn certificate(
-            &mut self,
-            stored: &dyn Ancestors,
-            certificate: &Certificate,
-            shown: Option<SignedHeader>,
-        ) -> Result<bool, ValidationError> {
-            self.validate_certificate(stored, certificate, shown)
-        }
-
-        #[doc(hidden)]
-        pub fn signed(
-            &mut self,
-            from: Slot,
-            block: BlockId,
-            outgoing: bool,
-            signature: Signature,
-        ) -> Result<Option<CommitSignature>, ValidationError> {
-            self.validate_commit_signature(from, block, outgoing, signature)
-        }
-
-        #[doc(hidden)]
-        pub fn inspect(
-            &mut self,
-            stored: &dyn Ancestors,
-            from: Slot,
-            message: Message<BlockBytes>,
-        ) -> Result<Message<ChainBlock>, ValidationError> {
-            self.validate(stored, from, message)
-        }
-
-        #[doc(hidden)]
-        pub fn remember(&mut self, known: ValidatedBlock) {
-            self.cache_block(known);
-        }
-
-        #[doc(hidden)]
-        pub fn hear(&mut self, news: TipUpdate) {
-            self.on_tip_update(news);
-        }
-
-        #[doc(hidden)]
-        pub fn suspicions(&mut self) -> Vec<EvidenceCandidate> {
-            self.take_evidence_candidates()
-        }
-
-        #[doc(hidden)]
-        pub fn contradiction(&mut self) -> Option<CertifiedFork> {
-            self.take_fork()
-        }
-
-        #[doc(hidden)]
-        pub fn remembering(self, most: usize) -> Self {
-            self.with_cache_limit(most)
-        }
-    }
-
-    impl<T> DurabilityBarrier<T> {
-        #[doc(hidden)]
-        pub fn open(&mut self, seq: PersistSeq) -> impl Iterator<Item = T> + '_ {
-            self.release(seq)
-        }
-
-        #[doc(hidden)]
-        pub fn pass(&mut self, after: Option<PersistSeq>, message: T) -> Option<T> {
-            self.pass_or_hold(after, message)
-        }
-    }
-
-    impl<K: Copy + Eq + Hash> Quotas<K> {
-        #[doc(hidden)]
-        pub fn take(&mut self, sender: K, bytes: usize) {
-            self.acquire(sender, bytes);
-        }
-
-        #[doc(hidden)]
-        pub fn give_back(&mut self, sender: &K, bytes: usize) {
-            self.release(sender, bytes);
-        }
-
-        #[doc(hidden)]
-        pub const fn held(&self) -> Capacity {
-            self.used()
-        }
-    }
-
-    impl EvidenceFiles {
-        #[doc(hidden)]
-        pub fn look_again(&mut self) -> Result<Vec<VerifiedEvidence>, EvidenceFilesError> {
-            self.recheck_pending()
-        }
-
-        #[doc(hidden)]
-        pub fn take(&mut self, suspicion: EvidenceCandidate) -> Result<Option<VerifiedEvidence>, EvidenceFilesError> {
-            self.examine(suspicion)
-        }
-    }
-
-    impl IngressReceiver {
-        #[doc(hidden)]
-        pub fn disbelieve(&self, slot: Slot) {
-            self.mark_untrusted(slot);
-        }
-
-        #[doc(hidden)]
-        pub fn batch(&self) -> Option<Vec<QueuedTransaction>> {
-            self.next_batch()
-        }
-    }
-
-    impl IngressSender {
-        #[doc(hidden)]
-        pub fn forwarded(
-            &self,
-            slot: Slot,
-            session: SessionId,
-            transactions: Vec<TransactionBytes>,
-        ) -> Vec<TransactionId> {
-            self.offer_forwarded(slot, session, transactions)
-        }
-    }
-
-    impl Divergence {
-        #[doc(hidden)]
-        pub fn keep(&self, store: &Store) -> String {
-            self.save_evidence(store)
-        }
-    }
-
-    impl CorruptionReporter {
-        #[doc(hidden)]
-        pub fn ask(&self, height: Height, hash: quipu_crypto::hash::Hash) -> bool {
-            self.request_repair(height, hash)
-        }
-
-        #[doc(hidden)]
-        pub fn tell(&self, error: &StoreError) -> bool {
-            self.report(error)
-        }
-
-        #[doc(hidden)]
-        pub fn tally(&self) -> &CorruptionStats {
-            self.stats()
-        }
-    }
-
-    impl CorruptionStats {
-        #[doc(hidden)]
-        pub fn passed(&self) -> Option<TimeMs> {
-            self.last_scrub_time()
-        }
-    }
-
-    impl ForkTracker {
-        #[doc(hidden)]
-        pub fn judge(&mut self, stored: &dyn Ancestors, end: Height, certificate: &Certificate) {
-            self.observe_certificate(stored, end, certificate);
-        }
-
-        #[doc(hidden)]
-        pub fn see(
-            &mut self,
-            stored: &dyn Ancestors,
-            end: Height,
-            hash: quipu_crypto::hash::Hash,
-            shown: &SignedHeader,
-        ) {
-            self.observe_header(stored, end, hash, shown);
-        }
-    }
-
-    impl CertifiedFork {
-        #[doc(hidden)]
-        pub fn keep(&self, store: &Store) -> String {
-            self.save_evidence(store)
-        }
-    }
-
-    impl SignaturePool {
-        #[doc(hidden)]
-        pub fn are_good(&self, claims: &[SignedHash]) -> bool {
-            self.are_valid(claims)
+        impl SignaturePool {
+            fn are_good(self: &Self, claims: &[SignedHash]) -> bool = are_valid;
         }
     }
 }
