@@ -84,6 +84,10 @@ impl GenesisValidator {
         }
     }
 
+    fn check_unique<T: Ord>(&mut self, seen: &mut BTreeMap<T, TomlLocation>, value: T, location: TomlLocation) {
+        check_unique(seen, &mut self.diagnostics, value, location);
+    }
+
     fn check_count(&mut self, table: &str, count: usize, cap: usize) {
         if count > cap {
             self.diagnostics
@@ -121,12 +125,7 @@ impl GenesisValidator {
         for (index, organisation) in organisations.iter().enumerate() {
             let location = TomlLocation::entry("organisation", index, &organisation.name);
             self.check_name(&location, &organisation.name);
-            check_unique(
-                &mut names,
-                &mut self.diagnostics,
-                organisation.name.as_str(),
-                location.field("name"),
-            );
+            self.check_unique(&mut names, organisation.name.as_str(), location.field("name"));
             self.check_key(&location, organisation.key);
             self.organisations.insert(organisation.name.clone());
         }
@@ -161,12 +160,7 @@ impl GenesisValidator {
         for (index, member) in members.iter().enumerate() {
             let location = TomlLocation::entry("member", index, &member.name);
             self.check_name(&location, &member.name);
-            check_unique(
-                &mut names,
-                &mut self.diagnostics,
-                member.name.as_str(),
-                location.field("name"),
-            );
+            self.check_unique(&mut names, member.name.as_str(), location.field("name"));
             self.check_organisation_exists(&location, &member.organisation);
             self.check_key(&location, member.key);
             self.check_roles(&location.field("roles"), &member.roles);
@@ -202,12 +196,7 @@ impl GenesisValidator {
         let mut names = BTreeMap::new();
         for (index, namespace) in namespaces.iter().enumerate() {
             let location = TomlLocation::entry("namespace", index, namespace.name.as_str());
-            check_unique(
-                &mut names,
-                &mut self.diagnostics,
-                namespace.name.as_str(),
-                location.field("name"),
-            );
+            self.check_unique(&mut names, namespace.name.as_str(), location.field("name"));
             let location = location.field("writers");
             if namespace.writers.len() > MAX_GRANTS {
                 let problem = GenesisProblem::TooMany {
@@ -251,25 +240,10 @@ impl GenesisValidator {
         for (index, node) in nodes.iter().enumerate() {
             let location = TomlLocation::entry("node", index, &node.name);
             self.check_node(&location, node);
-            check_unique(&mut slots, &mut self.diagnostics, node.slot, location.field("slot"));
-            check_unique(
-                &mut names,
-                &mut self.diagnostics,
-                node.name.as_str(),
-                location.field("name"),
-            );
-            check_unique(
-                &mut incarnations,
-                &mut self.diagnostics,
-                node.incarnation,
-                location.field("incarnation"),
-            );
-            check_unique(
-                &mut addresses,
-                &mut self.diagnostics,
-                node.address.as_str(),
-                location.field("address"),
-            );
+            self.check_unique(&mut slots, node.slot, location.field("slot"));
+            self.check_unique(&mut names, node.name.as_str(), location.field("name"));
+            self.check_unique(&mut incarnations, node.incarnation, location.field("incarnation"));
+            self.check_unique(&mut addresses, node.address.as_str(), location.field("address"));
         }
     }
 
