@@ -328,9 +328,8 @@ mod tests {
     use quipu_client::protocol::Unavailable;
     use quipu_crypto::id::{NetworkId, TimeMs};
     use quipu_crypto::key::SecretKey;
+    use quipu_fixtures::fixture;
     use quipu_ledger::membership::{Member, Membership, Parameters};
-    use quipu_ledger::operation::{Namespace, Operation};
-    use quipu_ledger::transaction::TransactionBody;
     use tokio::sync::oneshot;
 
     use super::*;
@@ -380,19 +379,14 @@ mod tests {
     }
 
     fn signed(seed: u8) -> SignedTransaction {
-        let body = TransactionBody {
-            version: 1,
-            network: NetworkId::default(),
-            sender: key(seed),
-            nonce: [0; 16],
-            expires_at: TimeMs(1),
-            operations: vec![Operation::Delete {
-                namespace: Namespace::new("default").unwrap(),
-                key: vec![1],
-            }],
-            memo: Vec::new(),
-        };
-        SignedTransaction::sign(body, &SecretKey::from_seed([seed; 32])).unwrap()
+        let key = fixture::key(seed);
+        let body = fixture::body_of(
+            &key,
+            NetworkId::default(),
+            TimeMs(1),
+            vec![fixture::delete("default", "k")],
+        );
+        SignedTransaction::sign(body, &key).unwrap()
     }
 
     /// Forwards `count` copies of a member's transaction from `peer`, and returns the ids of those that did not fit.

@@ -87,26 +87,15 @@ pub(crate) mod tests {
     use quipu_crypto::hash::Hash;
     use quipu_crypto::id::{NetworkId, TimeMs};
     use quipu_crypto::key::SecretKey;
-    use quipu_ledger::operation::{Namespace, Operation};
-    use quipu_ledger::transaction::TransactionBody;
+    use quipu_fixtures::fixture::body_of;
+    use quipu_fixtures::generated::names::put_bytes;
 
     use super::*;
 
     pub(crate) fn signed(number: usize) -> SignedTransaction {
         let sender = SecretKey::from_seed([u8::try_from(number % 7).unwrap(); 32]);
-        let body = TransactionBody {
-            version: 1,
-            network: NetworkId(Hash::ZERO),
-            sender: sender.public(),
-            nonce: [0; 16],
-            expires_at: TimeMs(1),
-            operations: vec![Operation::Put {
-                namespace: Namespace::new("default").unwrap(),
-                key: number.to_be_bytes().to_vec(),
-                value: Vec::new(),
-            }],
-            memo: Vec::new(),
-        };
+        let put = put_bytes("default", &number.to_be_bytes(), b"");
+        let body = body_of(&sender, NetworkId(Hash::ZERO), TimeMs(1), vec![put]);
         SignedTransaction::sign(body, &sender).unwrap()
     }
 

@@ -19,10 +19,11 @@ use quipu_client::{Client, ClientError, ClientSettings, Endpoint};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
+use quipu_fixtures::fixture::{body_of, put};
 use quipu_ledger::block::ExecutionCommitment;
-use quipu_ledger::operation::{Namespace, Operation, Version};
+use quipu_ledger::operation::Version;
 use quipu_ledger::result::Outcome;
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use quipu_ledger::transaction::SignedTransaction;
 
 use crate::network::tests::{Echo, Held, Node, key, loopback, network_id};
 use crate::network::{ConnectionDirectory, NetworkSettings, RequestHandler};
@@ -304,19 +305,7 @@ fn scripted(slot: u32, answers: Vec<ResponseBody>) -> Node {
 }
 
 fn transaction() -> SignedTransaction {
-    let body = TransactionBody {
-        version: TRANSACTION_VERSION,
-        network: network_id(),
-        sender: key(MEMBER).public(),
-        nonce: [1; 16],
-        expires_at: TimeMs(1),
-        operations: vec![Operation::Put {
-            namespace: Namespace::new("test").unwrap(),
-            key: b"key".to_vec(),
-            value: b"value".to_vec(),
-        }],
-        memo: Vec::new(),
-    };
+    let body = body_of(&key(MEMBER), network_id(), TimeMs(1), vec![put("test", "key", "value")]);
     SignedTransaction::sign(body, &key(MEMBER)).unwrap()
 }
 

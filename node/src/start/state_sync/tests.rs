@@ -6,6 +6,7 @@ use std::cell::Cell;
 use quipu_client::protocol::ResponseBody;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Slot, TimeMs};
+use quipu_fixtures::fixture::small_store;
 use quipu_ledger::block::{ExecutionCommitment, Header};
 use quipu_ledger::codec;
 use quipu_ledger::limits::FULL_CHUNK_BYTES;
@@ -15,7 +16,7 @@ use quipu_ledger::snapshot::StateSnapshot;
 use super::*;
 use crate::evidence::EvidenceFiles;
 use crate::network::tests::key;
-use crate::sync::peer_set::tests::chain::{Chain, LAST, small};
+use crate::sync::peer_set::tests::chain::{Chain, LAST};
 use crate::sync::peer_set::tests::{Manner, World, arrived, honest, left_out, status};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ fn job(dir: &Path) -> StateSyncJob {
     StateSyncJob {
         dir: dir.join(STATE_SYNC_DIR),
         data: dir.join(DATA_DIR),
-        store_options: small(),
+        store_options: small_store(),
         threads: 1,
         min_lag: 50,
         has_certificates: true,
@@ -57,7 +58,7 @@ fn join_with(chain: &Chain, disk: u64, peers: Vec<Manner<'_>>) -> Joined {
     let mut world = World::new(&chain.store, &place, peers);
     world.disk = disk;
     let mut suppliers = world.suppliers();
-    let arrival = SnapshotDownload::open(&place, &own, &small()).unwrap();
+    let arrival = SnapshotDownload::open(&place, &own, &small_store()).unwrap();
     let arrival = job(dir.path()).fetch(arrival, &own, &mut suppliers).unwrap();
     if let Some(arrival) = &arrival {
         assert_eq!(arrival.tip(), chain.store.tip());
@@ -116,7 +117,7 @@ fn the_first_status_after_state_sync_shows_the_backfill_the_evidence_and_the_fre
     let snapshot = StateSnapshot::take(&chain.store).unwrap().unwrap();
     evidence::save_invalid_snapshot(dir.path(), Slot(2), &snapshot.manifest().clone().sign(&key(2))).unwrap();
 
-    let store = Store::open_with(&data, &small()).unwrap();
+    let store = Store::open_with(&data, &small_store()).unwrap();
     let after = first_status(&store);
     let (step, total) = (SyncPhase::History, store.gap().unwrap().last.height.get());
     assert_eq!(after.arriving, Some(SyncProgress { step, done: 0, total }));

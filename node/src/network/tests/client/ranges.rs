@@ -8,6 +8,7 @@ use quipu_client::transport::quic;
 use quipu_client::transport::tls::TlsIdentity;
 use quipu_client::{ReadError, ReadOptions};
 use quipu_ledger::codec;
+use quipu_ledger::operation::Namespace;
 use quipu_ledger::range::KeyRange;
 
 use super::*;

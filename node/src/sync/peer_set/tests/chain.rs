@@ -3,14 +3,15 @@
 
 use quipu_crypto::id::{Height, Incarnation, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
+use quipu_fixtures::fixture::{body_of, certificate, small_store, vote};
+use quipu_fixtures::generated::names::put_bytes;
 use quipu_genesis::{NodeFile, ceremony, development};
 use quipu_ledger::block::{Block, Body, Header, Items};
-use quipu_ledger::certificate::{Certificate, CommitStatement};
-use quipu_ledger::operation::{Namespace, Operation};
+use quipu_ledger::certificate::Certificate;
 use quipu_ledger::rules::{self, ChainTip};
-use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions};
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
-use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
+use quipu_ledger::store::{Executor, LogChange, Store};
+use quipu_ledger::transaction::SignedTransaction;
+use quipu_ledger::vote::SignatureEntry;
 use tempfile::TempDir;
 
 use crate::network::tests::key;
@@ -28,14 +29,6 @@ pub(crate) struct Chain {
     /// A store with the whole chain.
     pub(crate) store: Store,
     _dir: TempDir,
-}
-
-pub(crate) fn small() -> StoreOptions {
-    StoreOptions {
-        block_cache: 1 << 20,
-        write_buffers: 4 << 20,
-        ..StoreOptions::default()
-    }
 }
 
 impl Chain {
@@ -111,61 +104,34 @@ fn genesis() -> Block {
 }
 
 fn store(data: &std::path::Path, genesis: &Block) -> Store {
-    Store::create_with(data, genesis.header().network, genesis, Incarnation([9; 16]), &small()).unwrap()
+    Store::create_with(
+        data,
+        genesis.header().network,
+        genesis,
+        Incarnation([9; 16]),
+        &small_store(),
+    )
+    .unwrap()
 }
 
 fn votes(tip: &ChainTip) -> Vec<SignatureEntry> {
-    let voted = NODES[..2].iter().map(|number| {
-        let statement = VoteStatement {
-            network: tip.network(),
-            engine: EngineId::Raft,
-            term: Term(1),
-            candidate: Slot(NODES[0]),
-            voter: Slot(*number),
-            last: tip.id(),
-        };
-        SignatureEntry {
-            slot: Slot(*number),
-            outgoing: false,
-            signature: key(*number).sign(&statement.hash()),
-        }
-    });
-    voted.collect()
+    let voted = [NODES[0], NODES[1]].map(|number| vote(tip, Term(1), Slot(NODES[0]), Slot(number), &key(number)));
+    voted.into()
 }
 
 fn put(tip: &ChainTip, time: TimeMs) -> SignedTransaction {
     let height = tip.id().height.get();
-    let mut nonce = [0; 16];
-    nonce[..8].copy_from_slice(&height.to_le_bytes());
-    let body = TransactionBody {
-        version: TRANSACTION_VERSION,
-        network: tip.network(),
-        sender: key(WRITER).public(),
-        nonce,
-        expires_at: time.plus(10_000),
-        operations: vec![Operation::Put {
-            namespace: Namespace::new(development::NAMESPACE).unwrap(),
-            key: format!("key{}", height % 50).into_bytes(),
-            value: vec![7; 200],
-        }],
-        memo: Vec::new(),
-    };
+    let put = put_bytes(
+        development::NAMESPACE,
+        format!("key{}", height % 50).as_bytes(),
+        &[7; 200],
+    );
+    let mut body = body_of(&key(WRITER), tip.network(), time.plus(10_000), vec![put]);
+    body.nonce[..8].copy_from_slice(&height.to_le_bytes());
     SignedTransaction::sign(body, &key(WRITER)).unwrap()
 }
 
 fn certificate_of(header: &Header) -> Certificate {
-    let statement = CommitStatement {
-        network: header.network,
-        engine: EngineId::Raft,
-        view: header.term,
-        height: header.height,
-        hash: header.hash(),
-        membership: header.membership,
-    };
-    let signed = NODES[..2].iter().map(|number| SignatureEntry {
-        slot: Slot(*number),
-        outgoing: false,
-        signature: key(*number).sign(&statement.digest()),
-    });
-    statement.certified_by(signed.collect())
+    let signers = [NODES[0], NODES[1]].map(|number| (number, false, key(number)));
+    certificate(header, header.term, &signers)
 }
