@@ -234,16 +234,25 @@ impl Raw {
 
     /// Like [`Self::connect`], for a node that may refuse the handshake.
     pub(crate) async fn try_connect(node: &Node, slot: u32, alpn: &[u8]) -> Result<Self, quinn::ConnectionError> {
-        let identity = TlsIdentity::new(&key(slot)).unwrap();
-        let tls = identity
-            .client_tls(key(node.slot.0).public(), alpn, Default::default())
-            .unwrap();
-        let (endpoint, config) = Self::parts(tls);
+        let (endpoint, config) = Self::parts(Self::tls(slot, node.slot.0, alpn));
         let connecting = endpoint
             .connect_with(config, node.network.local_addr(), SERVER_NAME)
             .unwrap();
         let connection = connecting.await?;
         Ok(Self { endpoint, connection })
+    }
+
+    /// The TLS parameters of a caller that has the key of `slot`, and expects that of `server`.
+    pub(crate) fn tls(slot: u32, server: u32, alpn: &[u8]) -> rustls::ClientConfig {
+        let (identity, server) = (TlsIdentity::new(&key(slot)).unwrap(), key(server).public());
+        identity.client_tls(server, alpn, Default::default()).unwrap()
+    }
+
+    /// The tag with which a bulk connection names the session of this connection.
+    pub(crate) fn session_tag(&self) -> [u8; 32] {
+        let mut tag = [0; 32];
+        let exported = self.connection.export_keying_material(&mut tag, b"quipu session", b"");
+        exported.map(|()| tag).unwrap()
     }
 
     /// A socket and the configuration of a dial, with these TLS parameters.

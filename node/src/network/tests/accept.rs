@@ -8,7 +8,7 @@ use quipu_client::protocol::{
     CLIENT_ALPN, CloseCode, MAX_REQUEST_BYTES, Rejection, Request, RequestBody, Response, ResponseBody, Unavailable,
 };
 use quipu_client::transport::frame::{FrameReader, framed};
-use quipu_client::transport::tls::{SERVER_NAME, TlsIdentity};
+use quipu_client::transport::tls::SERVER_NAME;
 use quipu_consensus::output::StreamClass;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, Slot};
@@ -51,6 +51,11 @@ fn preamble() -> Preamble {
     }
 }
 
+async fn request_status(stream: &mut quinn::SendStream, number: u64) {
+    let call = RequestBody::Status;
+    stream.write_all(&framed(&Request { number, call })).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stranger_gets_no_stream_and_no_answer_whatever_it_speaks() {
     let node = node();
@@ -86,12 +91,8 @@ async fn members_are_no_peers_and_peers_no_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_protocol_or_another_key_ends_in_the_handshake() {
     let node = node();
-    let identity = TlsIdentity::new(&key(MEMBER)).unwrap();
     for (expected, alpn) in [(5, b"quipu-client/9".as_slice()), (6, CLIENT_ALPN)] {
-        let tls = identity
-            .client_tls(key(expected).public(), alpn, Default::default())
-            .unwrap();
-        let (endpoint, config) = Raw::parts(tls);
+        let (endpoint, config) = Raw::parts(Raw::tls(MEMBER, expected, alpn));
         let connecting = endpoint
             .connect_with(config, node.network.local_addr(), SERVER_NAME)
             .unwrap();
@@ -177,13 +178,7 @@ async fn a_key_that_leaves_the_directory_is_disconnected() {
     let node = node();
     let raw = Raw::connect(&node, MEMBER, CLIENT_ALPN).await;
     let (mut stream, _answers) = raw.connection.open_bi().await.unwrap();
-    stream
-        .write_all(&framed(&Request {
-            number: 1,
-            call: RequestBody::Status,
-        }))
-        .await
-        .unwrap();
+    request_status(&mut stream, 1).await;
     node.directory.send_replace(Arc::default());
     assert_eq!(raw.code().await, Some(CloseCode::Stranger));
 }
@@ -191,10 +186,7 @@ async fn a_key_that_leaves_the_directory_is_disconnected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_early_data_for_a_client_that_tries() {
     let node = node();
-    let mut tls = TlsIdentity::new(&key(MEMBER))
-        .unwrap()
-        .client_tls(key(5).public(), CLIENT_ALPN, Default::default())
-        .unwrap();
+    let mut tls = Raw::tls(MEMBER, 5, CLIENT_ALPN);
     tls.resumption = Resumption::in_memory_sessions(16);
     tls.enable_early_data = true;
     let (endpoint, config) = Raw::parts(tls);
@@ -207,13 +199,7 @@ async fn no_early_data_for_a_client_that_tries() {
         };
         let connection = connecting.await.unwrap();
         let (mut sending, receiving) = connection.open_bi().await.unwrap();
-        sending
-            .write_all(&framed(&Request {
-                number: 1,
-                call: RequestBody::Status,
-            }))
-            .await
-            .unwrap();
+        request_status(&mut sending, 1).await;
         let mut answers = FrameReader::new(receiving, 1000);
         assert!(answers.next_value::<Response>().await.unwrap().is_some());
         // Time for a ticket, if there were one.
@@ -304,13 +290,7 @@ async fn waiting_calls_are_answered_while_the_node_stops() {
     let node = Node::start_at(loopback(), 5, directory_of(&[MEMBER]), calls);
     let raw = Raw::connect(&node, MEMBER, CLIENT_ALPN).await;
     let (mut sending, receiving) = raw.connection.open_bi().await.unwrap();
-    sending
-        .write_all(&framed(&Request {
-            number: 4,
-            call: RequestBody::Status,
-        }))
-        .await
-        .unwrap();
+    request_status(&mut sending, 4).await;
     let mut answers = FrameReader::new(receiving, 1000);
     held.wait_for_call().await;
     let stopping = tokio::spawn(node.stop(CloseCode::Stopping));
@@ -327,10 +307,7 @@ async fn a_bulk_connection_joins_the_session_that_it_names_and_may_be_renewed() 
     let main = Raw::connect(&node, 1, PEER_ALPN).await;
     let _stream = main.say(&framed(&preamble())).await;
     let session = node.up().await;
-    let mut tag = [0; 32];
-    main.connection
-        .export_keying_material(&mut tag, b"quipu session", b"")
-        .unwrap();
+    let tag = main.session_tag();
     let hello = [framed(&preamble()), framed(&tag)].concat();
     let mut last = None;
     for number in 0..3 {
@@ -374,10 +351,7 @@ async fn a_flood_of_handshakes_passes() {
     let address = node.network.local_addr();
     let flood: Vec<_> = (0..40)
         .map(|_| {
-            let tls = TlsIdentity::new(&key(STRANGER))
-                .unwrap()
-                .client_tls(key(5).public(), CLIENT_ALPN, Default::default())
-                .unwrap();
+            let tls = Raw::tls(STRANGER, 5, CLIENT_ALPN);
             tokio::spawn(async move {
                 let (endpoint, config) = Raw::parts(tls);
                 endpoint

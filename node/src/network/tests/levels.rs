@@ -84,10 +84,7 @@ async fn a_released_peer_is_closed_and_refused_until_the_fence_lifts() {
     control.next_value::<Preamble>().await.unwrap();
     assert_eq!(control.next_value().await.unwrap(), Some(clock(7)), "no level on /1");
 
-    let mut tag = [0; 32];
-    main.connection
-        .export_keying_material(&mut tag, b"quipu session", b"")
-        .unwrap();
+    let tag = main.session_tag();
     let greeting = [preamble(), framed(&tag).to_vec(), framed(&clock(1)).to_vec()].concat();
     let bulk = Raw::connect(&node, 1, BULK_ALPN).await;
     let _bulk_stream = bulk.say(&greeting).await;
