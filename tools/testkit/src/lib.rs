@@ -11,6 +11,7 @@
 #![expect(clippy::panic, clippy::print_stdout, reason = "only tests call this")]
 
 pub mod files;
+pub mod help;
 pub mod http;
 mod ports;
 mod postgres;
