@@ -34,6 +34,7 @@ mod expiry;
 mod journal;
 mod known_network;
 mod links;
+mod locks;
 mod long_poll;
 mod paging;
 mod policies;
@@ -44,6 +45,7 @@ mod router;
 pub mod rules;
 mod seed_node;
 mod settle;
+mod submit;
 mod throttle;
 mod values;
 mod verified;
@@ -76,11 +78,12 @@ use self::remote_node::RemoteNode;
 use self::retry::RetryState;
 use self::router::{RequestRouter, RoutingError, instant_after};
 pub use self::seed_node::SeedNode;
+pub use self::submit::SendError;
 #[cfg(feature = "private")]
 pub(crate) use self::verified::invalid as invalid_proof;
 pub use self::verified::{FailureCheck, ProofError};
-pub use self::writer::{Applied, WriteError, Writer};
-pub(crate) use self::writer::{run_signer, wall_time};
+pub use self::writer::{Applied, Delivery, Draft, Ending, Note, WriteError, Writer};
+pub(crate) use self::writer::{decision, run_signer, wall_time};
 use crate::protocol::{AnyRequestBody, CloseCode, Rejection, RequestBody, ResponseBody};
 use crate::transport::resolve::first_answer;
 use crate::transport::tls::TlsIdentity;
@@ -222,7 +225,7 @@ struct ClientInner {
     network: Option<tokio::sync::Mutex<KnownNetwork>>,
     /// Why the last attempt to follow a membership change failed.
     key_rotation_error: Mutex<Option<String>>,
-    expiry: Mutex<Option<ExpiryBasis>>,
+    expiry: Mutex<ExpiryBasis>,
     /// Whether the client has warned that it trusts a node.
     has_warned: AtomicBool,
     failure_checks: tokio::sync::Semaphore,
@@ -353,7 +356,7 @@ impl Client {
             router: RwLock::new(Arc::new(router)),
             network: network.map(tokio::sync::Mutex::new),
             key_rotation_error: Mutex::new(None),
-            expiry: Mutex::new(None),
+            expiry: Mutex::default(),
             has_warned: AtomicBool::new(false),
             failure_checks: tokio::sync::Semaphore::new(verified::MAX_FAILURE_CHECKS),
             rules: rules::RuleCache::default(),

@@ -54,6 +54,7 @@ pub use self::refund::DraftRefund;
 pub use self::repeat::Record;
 use self::text::read_owner;
 use crate::client::claims::owners_of;
+use crate::{Delivery, Ending, SendError, Writer};
 
 /// How often a take-over is sent again because payments have changed the amount issued.
 const MAX_TAKE_OVER_RETRIES: usize = 10;
@@ -274,21 +275,16 @@ impl Plan {
         Ok(Some(records))
     }
 
-    /// Has `send` execute the operations, and returns its result. A take-over states the amount issued, so any payment
-    /// by the issuer outdates it. `send` therefore also returns the detail of a refusal, and is then called again with
-    /// the current amounts, and with `true` as its second argument.
-    pub async fn execute<T, E: From<PlanError>>(
-        &mut self,
-        mut send: impl AsyncFnMut(&[Operation], bool) -> Result<(T, Option<Detail>), E>,
-    ) -> Result<T, E> {
-        let mut retries = 0_usize;
+    /// Sends the operations with `writer`. A take-over states the amount issued, so any payment by the issuer outdates
+    /// it. After a proven failure for that cause, it is signed again with the current amounts.
+    pub async fn send<E: From<PlanError> + From<SendError>>(&mut self, writer: &Writer) -> Result<Delivery, E> {
+        let mut retries = 0..MAX_TAKE_OVER_RETRIES;
         loop {
-            let (sent, detail) = send(&self.operations()?, retries > 0).await?;
-            let may_retry = detail == Some(Detail::IssuerMismatch) && retries < MAX_TAKE_OVER_RETRIES;
-            if !may_retry || !self.refresh_take_overs().await? {
-                return Ok(sent);
+            let draft = writer.draft(&self.operations()?).await?;
+            let delivery = writer.send(draft.proving(&[Detail::IssuerMismatch])).await?;
+            if delivery.ending != Ending::Proven || retries.next().is_none() || !self.refresh_take_overs().await? {
+                return Ok(delivery);
             }
-            retries = retries.saturating_add(1);
         }
     }
 

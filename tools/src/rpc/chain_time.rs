@@ -30,6 +30,11 @@ pub(crate) async fn if_ahead(session: &Session, output: Output) -> Option<TimeMs
         .client
         .chain_time(session.timeout.unwrap_or(CHAIN_TIME_TIMEOUT))
         .await?;
+    warn_if_far_ahead(time, output);
+    (time > clock::wall()).then_some(time)
+}
+
+pub(crate) fn warn_if_far_ahead(time: TimeMs, output: Output) {
     let ahead_ms = time.since(clock::wall());
     if ahead_ms > CHAIN_AHEAD_WARNING_MS {
         output.note(format_args!(
@@ -38,7 +43,6 @@ pub(crate) async fn if_ahead(session: &Session, output: Output) -> Option<TimeMs
             ahead_ms / 1_000
         ));
     }
-    (ahead_ms > 0).then_some(time)
 }
 
 /// The end of a `lifetime` that starts now, or at `chain_time` if that is later.

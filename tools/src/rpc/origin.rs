@@ -208,25 +208,24 @@ pub(crate) fn operation_lines(operations: &[Operation], outcome: Option<Outcome>
 
 #[cfg(test)]
 mod tests {
-    use quipu_crypto::id::NetworkId;
     use quipu_crypto::key::SecretKey;
     use serde_json::json;
 
     use super::*;
-    use crate::rpc::signer::TransactionSigner;
+    use crate::rpc::write::offline_writer;
 
     #[test]
     fn a_sender_that_was_not_a_member_has_a_key_and_no_names() {
         let key = SecretKey::from_seed([9; 32]);
         let sender = key.public().to_string();
-        let signer = TransactionSigner::with(NetworkId::default(), key, std::time::Duration::ZERO);
+        let signer = offline_writer(&key);
         let delete = Operation::Delete {
             namespace: Namespace::new("default").unwrap(),
             key: b"a".to_vec(),
         };
         let origin = TransactionOrigin {
             time: TimeMs(7),
-            transaction: signer.sign(vec![delete], Vec::new()).unwrap(),
+            transaction: signer.sign(vec![delete]).unwrap(),
             member: None,
             sharded: Vec::new(),
         };

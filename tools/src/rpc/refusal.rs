@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use quipu_client::Client;
-use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
+use quipu_client::protocol::TransactionStatus;
 use quipu_client::rules::RuleRefusal;
 use quipu_crypto::id::TransactionId;
 use quipu_ledger::asset::instructions_in;
@@ -52,17 +52,10 @@ pub(crate) fn cause_text(detail: Detail, rule: Option<&RuleRefusal>) -> String {
 /// `id_used` only prevented a repetition.
 pub(crate) async fn is_repeat(client: &Client, operations: &[Operation], timeout: Duration) -> Result<bool, CliError> {
     for operation in operations.iter().filter(|operation| operation.writes()) {
-        let request = RequestBody::Get {
-            namespace: operation.namespace().clone(),
-            key: operation.key().to_vec(),
-            at: None,
-            consistency: Consistency::Linearizable,
-        };
-        let stored = match client.call(request, timeout).await? {
-            ResponseBody::Value { entry, .. } => entry,
-            ResponseBody::Unavailable(cause) => return Err(cause.into()),
-            other => return Err(crate::session::unexpected_response(&other)),
-        };
+        let stored = client
+            .reader(timeout)
+            .get(operation.namespace(), operation.key())
+            .await?;
         let is_stored = match operation {
             Operation::Put { value, .. } => stored.is_some_and(|entry| entry.value == *value),
             _ => stored.is_none(),

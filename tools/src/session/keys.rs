@@ -16,7 +16,7 @@ use crate::output::Output;
 /// What precedes the public key in an argument that names a key in the agent.
 pub(crate) const AGENT_PREFIX: &str = "agent:";
 
-/// A key from a file or in the agent. Signing may block, so a spawned task uses `TransactionSigner::in_turn`.
+/// A key from a file or in the agent. Signing may block, so a spawned task signs through a `Writer`.
 pub(crate) type SharedKey = Arc<dyn KeySigner>;
 
 /// Loads a key file, or finds `agent:KEY` in the agent.

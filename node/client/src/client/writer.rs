@@ -1,25 +1,35 @@
 //! Signs and submits operations in one call, explains refusals, and recognises a payment that was already made.
 
+pub(crate) mod decision;
+mod draft;
+mod driver;
+mod signing;
+
+use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quipu_crypto::id::{NetworkId, TimeMs, TransactionId};
 use quipu_crypto::key::SecretKey;
-use quipu_crypto::random;
-use quipu_crypto::signer::{KeySigner, SignerError, SignerErrorKind};
+use quipu_crypto::signer::{KeySigner, SignerError};
 use quipu_ledger::asset::{AccountStatus, AssetAction, Instruction, InstructionId, instructions_in};
 use quipu_ledger::operation::{Operation, Version};
 use quipu_ledger::policy::{Detail, Name, Owner};
 use quipu_ledger::result::{Outcome, Reason};
-use quipu_ledger::transaction::{SignedTransaction, SigningError, TRANSACTION_VERSION, TransactionBody};
+use quipu_ledger::transaction::SignedTransaction;
 
-use super::expiry::LIFETIME_MS;
-use super::journal::{Journal, SignedWrite, record_in};
-use super::rules::{MAX_ATTEMPTS, RuleRefusal, RulesError};
-use crate::backoff::Backoff;
-use crate::protocol::{Rejection, ResponseBody, TransactionStatus, Unavailable};
-use crate::{Asset, Client, ClientError, FailureCheck, ReadError};
+use self::decision::Retries;
+pub use self::draft::Draft;
+pub use self::driver::{Delivery, Ending};
+pub(crate) use self::signing::run_signer;
+use super::expiry::Lifetime;
+use super::journal::Journal;
+use super::rules::{RuleRefusal, RulesError};
+use crate::protocol::{Rejection, Unavailable};
+use crate::{Asset, Client, ReadError, SendError};
 
+/// The longest time that a lookup before signing may take.
+const MAX_LOOKUP_TIME: Duration = Duration::from_secs(5);
 /// The index of the issuer's guard in a transaction of [`Writer::instruct`].
 const ISSUER_GUARD: u32 = 3;
 
@@ -32,6 +42,32 @@ pub struct Writer {
     pub(crate) timeout: Duration,
     pub(crate) memo: Vec<u8>,
     pub(crate) journal: Option<Arc<dyn Journal>>,
+    pub(super) lifetime: Option<Lifetime>,
+    adds_claims: bool,
+    /// The owner of claimed keys, if it is not the sender.
+    owner: Option<String>,
+    /// Held by the task that is asking the signer. It keeps the signer's first failure.
+    turn: Option<Arc<tokio::sync::Mutex<Option<SignerError>>>>,
+    listener: Option<Listener>,
+}
+
+/// What a [`Writer`] tells its [listener](Writer::with_notes), for a user who waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Note {
+    /// An intent has locked a key, and the writer waits for it.
+    WaitingForLock,
+    /// The chain has this time, which is ahead of this machine's clock. Expiries count from there.
+    ChainAhead(TimeMs),
+}
+
+#[derive(Clone)]
+struct Listener(Arc<dyn Fn(Note) + Send + Sync>);
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Listener")
+    }
 }
 
 /// The transaction that applied the operations, as a node reports it.
@@ -104,24 +140,6 @@ pub enum WriteError {
     Unrecorded(String),
 }
 
-/// Calls `sign` with `key`: directly if the key is in memory, and otherwise on a thread that may block.
-pub(crate) async fn run_signer<T: Send + 'static>(
-    key: &Arc<dyn KeySigner>,
-    sign: impl FnOnce(&dyn KeySigner) -> Result<T, SigningError> + Send + 'static,
-) -> Result<T, WriteError> {
-    let result = if key.as_secret_key().is_some() {
-        sign(key.as_ref())
-    } else {
-        let key = Arc::clone(key);
-        let joined = tokio::task::spawn_blocking(move || sign(&key)).await;
-        joined.unwrap_or_else(|error| Err(SignerError::new(SignerErrorKind::Other, error.to_string()).into()))
-    };
-    result.map_err(|error| match error {
-        SigningError::Invalid(error) => WriteError::Unsigned(error.to_string()),
-        SigningError::Signer(error) => WriteError::Signer(error),
-    })
-}
-
 /// This machine's clock.
 pub(crate) fn wall_time() -> TimeMs {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -157,6 +175,11 @@ impl Client {
             timeout,
             memo: Vec::new(),
             journal: None,
+            lifetime: None,
+            adds_claims: false,
+            owner: None,
+            turn: None,
+            listener: None,
         }
     }
 }
@@ -174,6 +197,40 @@ impl Writer {
     pub fn with_journal(mut self, journal: Arc<dyn Journal>) -> Self {
         self.journal = Some(journal);
         self
+    }
+
+    /// Returns a writer that claims each key without an owner that it puts into an owned namespace. The keys go to the
+    /// sender, or to `owner`; see [`Client::claims`].
+    #[must_use]
+    pub fn with_claims(mut self, owner: Option<String>) -> Self {
+        (self.adds_claims, self.owner) = (true, owner);
+        self
+    }
+
+    /// Returns a writer that calls `listener` with each [`Note`].
+    #[must_use]
+    pub fn with_notes(mut self, listener: impl Fn(Note) + Send + Sync + 'static) -> Self {
+        self.listener = Some(Listener(Arc::new(listener)));
+        self
+    }
+
+    /// Returns a writer for a batch of concurrent writes, with a signer that may ask its user. The writer and its clones
+    /// ask the signer one at a time. Once the signer has failed, they return that error instead of asking again.
+    #[must_use]
+    pub fn signing_in_turn(mut self) -> Self {
+        self.turn = Some(Arc::default());
+        self
+    }
+
+    pub(super) fn note(&self, note: Note) {
+        if let Some(Listener(listener)) = &self.listener {
+            listener(note);
+        }
+    }
+
+    /// The part of the timeout that a lookup before signing may take.
+    pub(super) fn lookup_timeout(&self) -> Duration {
+        self.timeout.checked_div(4).unwrap_or_default().min(MAX_LOOKUP_TIME)
     }
 
     /// Submits one instruction with its guards. `id` is among the ids of the acting owner. For a void, that is the
@@ -214,91 +271,50 @@ impl Writer {
     /// Submits `operations` as one atomic transaction, and waits for its outcome.
     ///
     /// If they contain instructions, and one earlier transaction has applied all their puts and deletes, the call
-    /// succeeds with that transaction. While an intent has locked one of their keys, it signs them again, until the
-    /// timeout, but each time only after [`Client::check_failure`].
-    ///
-    /// It appends the [reads that the rules need](Client::declare_reads). If those turn out to be outdated, it starts
-    /// again in the same way, up to [`MAX_ATTEMPTS`] times in all.
+    /// succeeds with that transaction. Otherwise this is [`Self::draft`] and [`Self::send`]: it declares the keys that
+    /// rules read, and signs again after a proven failure at a lock or at such a key.
     ///
     /// # Errors
     /// [`WriteError`].
     pub async fn apply(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
-        let mut backoff = Backoff::new(self.timeout);
-        loop {
-            match self.apply_declared(operations).await {
-                Err(
-                    error @ WriteError::Failed {
-                        id,
-                        detail: Some(Detail::Locked),
-                        ..
-                    },
-                ) => match self.client.check_failure(id, backoff.remaining()).await {
-                    FailureCheck::Failed if backoff.wait().await => {}
-                    FailureCheck::Applied(version) => return Ok(Applied::new(id, version)),
-                    FailureCheck::Failed | FailureCheck::Unproven => return Err(error),
-                },
-                result => return result,
-            }
-        }
+        self.conclude(self.deliver(operations, &[]).await?).await
     }
 
-    /// Like [`Self::apply`], but fails at a lock.
-    pub(crate) async fn apply_declared(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
-        let (mut attempts, mut requires) = (1, self.declare_reads(operations).await?);
-        loop {
-            let extended = (!requires.is_empty()).then(|| [operations, &requires].concat());
-            let result = self.apply_once(extended.as_deref().unwrap_or(operations)).await;
-            let Err(WriteError::Failed { id, reason, detail }) = result else {
-                return result;
-            };
-            if !self.client.must_declare_again(reason, detail, operations.len()) || attempts == MAX_ATTEMPTS {
-                return result;
-            }
-            match Box::pin(self.client.check_failure(id, self.timeout)).await {
-                FailureCheck::Failed => attempts = attempts.saturating_add(1),
-                FailureCheck::Applied(version) => return Ok(Applied::new(id, version)),
-                FailureCheck::Unproven => return result,
-            }
-            let earlier = std::mem::replace(&mut requires, self.declare_reads(operations).await?);
-            // Some reads cannot be declared, for example if the transaction has no room for another operation.
-            if detail == Some(Detail::UndeclaredRead) && requires == earlier {
-                return result;
-            }
-        }
-    }
-
-    async fn declare_reads(&self, operations: &[Operation]) -> Result<Vec<Operation>, WriteError> {
-        match self
-            .client
-            .declare_reads(self.key.public(), operations, self.timeout)
-            .await
-        {
-            Err(RulesError::Read(error)) => Err(error.into()),
-            result => result.map_err(WriteError::Rules),
-        }
+    /// Drafts and sends `operations`, with the whole timeout for each step. See [`Draft::proving`] for `causes`.
+    pub(crate) async fn deliver(
+        &self,
+        operations: &[Operation],
+        causes: &'static [Detail],
+    ) -> Result<Delivery, WriteError> {
+        let mut draft = self.draft(operations).await?.proving(causes);
+        draft.lookups = Some(Duration::ZERO);
+        Ok(self.send(draft).await?)
     }
 
     /// Submits exactly these operations, in one transaction.
     pub(crate) async fn apply_once(&self, operations: &[Operation]) -> Result<Applied, WriteError> {
-        let status = self.execute(operations).await?;
-        let Outcome::Failed(reason) = status.outcome else {
-            return Ok(Applied::new(status.id, status.version));
+        self.refresh_expiry().await;
+        let mut draft = Draft::declared(operations.to_vec(), Vec::new());
+        (draft.lookups, draft.retries) = (Some(Duration::ZERO), Retries::NONE);
+        self.conclude(self.send(draft).await?).await
+    }
+
+    /// The result of a write that has ended with `delivery`.
+    pub(crate) async fn conclude(&self, delivery: Delivery) -> Result<Applied, WriteError> {
+        let (id, detail) = (delivery.status.id, delivery.detail);
+        let Outcome::Failed(reason) = delivery.status.outcome else {
+            return Ok(Applied::new(id, delivery.status.version));
         };
         // Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
         if let Reason::RequirementFailed { .. } = reason
-            && let Some(earlier) = self.find_earlier(operations).await?
+            && let Some(earlier) = Box::pin(self.find_earlier(delivery.own_operations())).await?
         {
             return Ok(earlier);
         }
-        let (detail, rule) = self
-            .client
-            .refusal(&status, operations, self.timeout)
-            .await
-            .unwrap_or_default();
-        let id = status.id;
-        Err(match rule.map(Box::new) {
-            Some(rule) => WriteError::RuleFailed { id, reason, rule },
-            None => WriteError::Failed { id, reason, detail },
+        Err(match (delivery.ending, delivery.rule.map(Box::new)) {
+            (Ending::Undeclarable(error), _) => SendError::from(error).into(),
+            (_, Some(rule)) => WriteError::RuleFailed { id, reason, rule },
+            (_, None) => WriteError::Failed { id, reason, detail },
         })
     }
 
@@ -347,60 +363,6 @@ impl Writer {
         })
     }
 
-    /// Signs and submits.
-    async fn execute(&self, operations: &[Operation]) -> Result<TransactionStatus, WriteError> {
-        let Some(expires_at) = self.client.verified_expiry(self.timeout).await else {
-            return Box::pin(self.execute_trusting(operations)).await;
-        };
-        let result = self.submit(operations, expires_at).await;
-        if let Err(WriteError::Rejected(Rejection::Expired { .. } | Rejection::ExpiryTooFar { .. })) = result {
-            Box::pin(self.client.on_expiry_rejected(self.timeout)).await;
-        }
-        result
-    }
-
-    /// For a client that cannot verify anything: believes a node that rejects the expiry, and signs again.
-    async fn execute_trusting(&self, operations: &[Operation]) -> Result<TransactionStatus, WriteError> {
-        let mut start = wall_time().get();
-        let mut expires_at = start.saturating_add(LIFETIME_MS);
-        // The chain's time can be ahead, and the network's limit can be lower: each needs one correction. If the
-        // limit is met first, it is met again after the correction of the time.
-        for _ in 0..3 {
-            match self.submit(operations, TimeMs(expires_at)).await {
-                Err(WriteError::Rejected(Rejection::Expired { now, .. })) => {
-                    (start, expires_at) = (now.0, now.0.saturating_add(LIFETIME_MS));
-                }
-                Err(WriteError::Rejected(Rejection::ExpiryTooFar { latest, .. })) => {
-                    expires_at = start.midpoint(latest.0);
-                }
-                result => return result,
-            }
-            self.client.warn_of_trust();
-        }
-        self.submit(operations, TimeMs(expires_at)).await
-    }
-
-    async fn submit(&self, operations: &[Operation], expires_at: TimeMs) -> Result<TransactionStatus, WriteError> {
-        let body = TransactionBody {
-            version: TRANSACTION_VERSION,
-            network: self.network,
-            sender: self.key.public(),
-            nonce: random::bytes().map_err(|error| WriteError::Unsigned(error.to_string()))?,
-            expires_at,
-            operations: operations.to_vec(),
-            memo: self.memo.clone(),
-        };
-        let signed = run_signer(&self.key, |key| SignedTransaction::sign_with(body, key)).await?;
-        record_in(self.journal.as_ref(), SignedWrite::Transaction(signed.clone())).await?;
-        match self.client.submit(&signed, self.timeout).await {
-            Ok(ResponseBody::Executed(status)) if status.id == signed.id() => Ok(status),
-            Ok(ResponseBody::Rejected(rejection)) => Err(rejection.into()),
-            Ok(ResponseBody::Unavailable(cause)) => Err(ReadError::from(cause).into()),
-            Ok(_) | Err(ClientError::Unresolved { .. }) => Err(WriteError::Unsettled(signed)),
-            Err(error) => Err(ReadError::from(error).into()),
-        }
-    }
-
     /// Finds the transaction that stored the instructions among `operations`, if it also made all their other writes.
     async fn find_earlier(&self, operations: &[Operation]) -> Result<Option<Applied>, ReadError> {
         let (mut version, mut instructions) = (None, 0_usize);
@@ -436,13 +398,18 @@ impl Writer {
 
     /// Reads an executed transaction. `None` if its block has been pruned.
     async fn transaction_at(&self, version: Version) -> Result<Option<SignedTransaction>, ReadError> {
-        let block = match self.client.read_block(version.height, self.timeout).await {
+        let block = match self.client.reader(self.timeout).block(version.height).await {
             Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => return Ok(None),
             block => block?,
         };
         let position = usize::try_from(version.position).map_err(|_| ReadError::Mismatch)?;
         Ok(Some(
-            block.transactions().get(position).ok_or(ReadError::Mismatch)?.clone(),
+            block
+                .block()
+                .transactions()
+                .get(position)
+                .ok_or(ReadError::Mismatch)?
+                .clone(),
         ))
     }
 }

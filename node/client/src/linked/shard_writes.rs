@@ -1,8 +1,9 @@
 //! Writes to a sharded namespace: one transaction if all keys are on one shard, and otherwise an intent.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quipu_crypto::id::{NetworkId, TimeMs};
+use quipu_crypto::id::{Height, NetworkId, TimeMs};
 use quipu_crypto::random;
 use quipu_crypto::signer::KeySigner;
 use quipu_ledger::intent::{Decision, Intent, IntentId, Leg, SignedIntent};
@@ -12,9 +13,11 @@ use quipu_ledger::policy::Detail;
 use quipu_ledger::shard::{Bucket, stored_key};
 
 use super::{Ledger, LinkedError, Phase, Shards};
-use crate::client::rules::MAX_ATTEMPTS;
+use crate::backoff::Backoff;
+use crate::client::decision::{Failure, Part, Remedy, Retries, Step};
 use crate::client::{record_in, run_signer, wall_time};
-use crate::{Applied, FailureCheck, Journal, ProofError, SignedWrite, WriteError};
+use crate::protocol::Consistency;
+use crate::{Applied, Delivery, Ending, FailureCheck, Journal, ProofError, SignedWrite, WriteError};
 
 /// The deadline of an intent that spans shards. If its client dies, a relayer commits it earlier, or aborts it then.
 const INTENT_LIFETIME_MS: u64 = 60_000;
@@ -29,15 +32,10 @@ pub enum Written {
     Intent(Ledger, IntentId),
 }
 
-/// The result of signing operations once. After an error they have provably had no effect, and its cause may pass.
-type Attempt = Result<Written, LinkedError>;
-
-/// Whether a key was locked or its bucket was moving.
-const fn is_temporary(error: &LinkedError) -> bool {
-    matches!(error.detail(), Some(Detail::Locked | Detail::WrongShard))
-}
-
 impl Shards {
+    /// The cause with which a shard refuses a key whose bucket it does not serve.
+    pub const MOVED: &'static [Detail] = &[Detail::WrongShard];
+
     /// Returns a client whose transactions have this memo. It refuses operations that span shards, because an intent
     /// has no memo.
     #[must_use]
@@ -88,116 +86,133 @@ impl Shards {
     /// After [`LinkedError::InDoubt`] or [`WriteError::Unsettled`], the operations may still be applied. Any other
     /// error means that they had no effect, as a node reports it.
     pub async fn apply(&self, operations: &[Operation]) -> Result<Written, LinkedError> {
-        let mut backoff = self.begin().await;
+        let send = |network, stored: Vec<Operation>| async move {
+            let ledger = self.ledger(network).await?;
+            let mut writer = ledger.writer();
+            (writer.memo, writer.journal) = (self.memo.clone(), self.journal.clone());
+            let delivery = writer.deliver(&stored, Self::MOVED).await;
+            delivery.map_err(|error| LinkedError::Write(ledger.name, error))
+        };
+        let (mut backoff, mut retries) = (self.begin().await, Retries::DEFAULT);
+        retries.by_caller = Self::MOVED;
         loop {
-            let groups = self.split(operations)?;
-            match self.apply_groups(groups).await? {
-                Ok(written) => return Ok(written),
-                Err(error) if error.detail() == Some(Detail::WrongShard) => {
-                    self.correct(&mut backoff).await?;
-                }
-                Err(_) if backoff.wait().await => {}
-                Err(error) => return Err(error),
+            if let Some(delivery) = self.deliver(operations, send).await? {
+                let ledger = self.ledger(delivery.transaction.body().network).await?;
+                return match ledger.writer().conclude(delivery).await {
+                    Ok(applied) => Ok(Written::Transaction(ledger, applied)),
+                    Err(error) => Err(LinkedError::Write(ledger.name, error)),
+                };
+            }
+            if let Some(written) = Box::pin(self.apply_as_intent(operations, &mut retries, &mut backoff)).await? {
+                return Ok(written);
             }
         }
     }
 
-    async fn apply_groups(&self, groups: Vec<(NetworkId, Vec<Operation>)>) -> Result<Attempt, LinkedError> {
-        let home = groups
-            .first()
-            .map_or_else(|| self.ledgers.first().network(), |(network, _)| *network);
-        let home = self.ledger(home).await?;
-        let [(_, operations)] = groups.as_slice() else {
-            return Box::pin(self.apply_as_intent(home, groups)).await;
-        };
-        let mut writer = home.writer();
-        (writer.memo, writer.journal) = (self.memo.clone(), self.journal.clone());
-        let result = writer.apply_declared(operations).await;
-        let applied = match result.map_err(|error| LinkedError::Write(home.name.clone(), error)) {
-            Err(error @ LinkedError::Write(_, WriteError::Failed { id, .. })) if is_temporary(&error) => {
-                match home.client.check_failure(id, home.timeout).await {
-                    FailureCheck::Failed => return Ok(Err(error)),
-                    FailureCheck::Applied(version) => Applied::new(id, version),
-                    FailureCheck::Unproven => return Err(error),
-                }
+    /// Calls `send` with the shard that serves the keys of `operations`, and with the operations as that shard stores
+    /// them. If the bucket has moved, it waits with reads until a shard serves it, and calls `send` again. For that,
+    /// `send` must pass [`Self::MOVED`] to [`Draft::proving`](crate::Draft::proving).
+    ///
+    /// Returns `None` if the keys are on several shards. The operations have then had no effect.
+    ///
+    /// # Errors
+    /// Those of `send`, and [`LinkedError::NotServed`].
+    pub async fn deliver<E: From<LinkedError>, Sending: Future<Output = Result<Delivery, E>>>(
+        &self,
+        operations: &[Operation],
+        mut send: impl FnMut(NetworkId, Vec<Operation>) -> Sending,
+    ) -> Result<Option<Delivery>, E> {
+        let mut backoff = self.begin().await;
+        loop {
+            let Ok([(network, stored)]) = <[_; 1]>::try_from(self.split(operations)?) else {
+                return Ok(None);
+            };
+            let delivery = send(network, stored).await?;
+            if (&delivery.ending, delivery.detail) != (&Ending::Proven, Some(Detail::WrongShard)) {
+                return Ok(Some(delivery));
             }
-            result => result?,
-        };
-        Ok(Ok(Written::Transaction(home, applied)))
+            self.correct(&mut backoff).await?;
+            let refused = delivery.failed_index().and_then(|index| operations.get(index));
+            if let Some(refused) = refused.filter(|refused| *refused.namespace() == self.namespace) {
+                Box::pin(self.get(refused.key(), None, Consistency::Linearizable)).await?;
+            }
+        }
     }
 
+    /// Applies operations that span shards. `None` means that they have provably failed, and must be routed again.
     async fn apply_as_intent(
         &self,
-        home: Ledger,
-        groups: Vec<(NetworkId, Vec<Operation>)>,
-    ) -> Result<Attempt, LinkedError> {
+        operations: &[Operation],
+        retries: &mut Retries,
+        backoff: &mut Backoff,
+    ) -> Result<Option<Written>, LinkedError> {
+        let groups = self.split(operations)?;
+        if groups.len() == 1 {
+            return Ok(None); // Another request has just updated the routes.
+        }
+        let first = groups.first().map(|(network, _)| *network);
+        let home = self.ledger(first.unwrap_or(self.ledgers.first().network())).await?;
         if !self.memo.is_empty() {
             let cause = "operations that span shards cannot have a memo".to_owned();
             return Err(LinkedError::Write(home.name, WriteError::Unsigned(cause)));
         }
-        let given: usize = groups.iter().map(|(_, operations)| operations.len()).sum();
-        let (mut attempts, mut signed) = (1, self.sign_intent(&home, groups.clone()).await?);
+        let mut intent = self.draft_intent(&home, groups.clone()).await?;
         loop {
-            let has_reads = signed.intent.legs.iter().flat_map(|leg| &leg.operations).count() > given;
-            let error = match self.run_intent(home.clone(), &signed, has_reads).await? {
-                Err(error) if !is_temporary(&error) => error,
-                attempt => return Ok(attempt),
-            };
-            // A refusal does not say whose condition has failed. If the reads are the same, it was the caller's.
-            let next = self.sign_intent(&home, groups.clone()).await?;
-            if attempts == MAX_ATTEMPTS || next.intent.legs == signed.intent.legs {
-                return Err(error);
+            let (signed, id) = (self.sign_intent(&home, intent.clone()).await?, intent.id());
+            let mut run = self.ledgers.relay(&signed);
+            run.run(Phase::Finished, home.timeout).await?;
+            if run.progress().decision == Some(Decision::Commit) {
+                return Ok(Some(Written::Intent(home, id)));
             }
-            (attempts, signed) = (attempts.saturating_add(1), next);
+            if let Some((network, Some(Detail::RuleFailed))) = run.refusal()
+                && let Some(rule) = self.ledgers.get(network).await?.refusing_rule(id).await
+            {
+                return Err(LinkedError::RuleFailed(id, Box::new(rule)));
+            }
+            let detail = run.refusal().and_then(|(_, detail)| detail);
+            let has_reads = intent.legs.iter().flat_map(|leg| &leg.operations).count() > operations.len();
+            // A refusal does not say whose condition has failed, so it may have been a declared read.
+            let failure = match detail {
+                Some(Detail::ConditionFailed) if has_reads => Failure::new(None, Part::Read),
+                detail => Failure::new(detail, Part::Other),
+            };
+            if failure.has_outdated_reads() || has_reads && detail == Some(Detail::WrongShard) {
+                self.ledgers.forget_rules();
+            }
+            let mut step = retries.decide(failure, None);
+            if step == Step::Prove {
+                step = retries.decide(failure, Some(check_abort(&home, id, run.decided_at).await?));
+            }
+            match step {
+                Step::Retry(Remedy::DeclareAgain) => {
+                    let failed = std::mem::replace(&mut intent, self.draft_intent(&home, groups.clone()).await?);
+                    // If the reads are the same, the condition was the caller's.
+                    if intent.legs != failed.legs {
+                        continue;
+                    }
+                }
+                Step::Retry(Remedy::ByCaller) => return self.correct(backoff).await.map(|()| None),
+                Step::Retry(Remedy::WaitForLock) if backoff.wait().await => return Ok(None),
+                _ => {}
+            }
+            return Err(LinkedError::Aborted(id, detail));
         }
     }
 
-    /// `has_reads` says whether the client has added requires to the legs.
-    async fn run_intent(&self, home: Ledger, signed: &SignedIntent, has_reads: bool) -> Result<Attempt, LinkedError> {
-        let recorded = record_in(self.journal.as_ref(), SignedWrite::Intent(signed.clone())).await;
-        recorded.map_err(|error| LinkedError::Write(home.name.clone(), error))?;
-        let (id, mut run) = (signed.intent.id(), self.ledgers.relay(signed));
-        run.run(Phase::Finished, home.timeout).await?;
-        if run.progress().decision == Some(Decision::Commit) {
-            return Ok(Ok(Written::Intent(home, id)));
-        }
-        if let Some((network, Some(Detail::RuleFailed))) = run.refusal()
-            && let Some(rule) = self.ledgers.get(network).await?.refusing_rule(id).await
-        {
-            return Err(LinkedError::RuleFailed(id, Box::new(rule)));
-        }
-        let error = LinkedError::Aborted(id, run.refusal().and_then(|(_, detail)| detail));
-        match error.detail() {
-            Some(Detail::UndeclaredRead) => self.ledgers.forget_rules(),
-            Some(Detail::ConditionFailed | Detail::WrongShard) if has_reads => self.ledgers.forget_rules(),
-            _ if is_temporary(&error) => {}
-            _ => return Err(error),
-        }
-        match home.proven_decision(id, run.decided_at).await {
-            Ok(Decision::Abort) => {}
-            Err(ProofError::Unsupported) => home.client.warn_of_trust(),
-            // The nodes that reported an abort cannot be believed about the end of the intent either.
-            Ok(Decision::Commit) => return Err(LinkedError::InDoubt(id, None)),
-            Err(_) => return Err(error),
-        }
-        Ok(Err(error))
-    }
-
-    async fn sign_intent(
+    /// An intent with a leg for each group, and with the keys that the rules read.
+    async fn draft_intent(
         &self,
         home: &Ledger,
         groups: Vec<(NetworkId, Vec<Operation>)>,
-    ) -> Result<SignedIntent, LinkedError> {
-        let (mut legs, mut keys) = (Vec::new(), Vec::new());
+    ) -> Result<Intent, LinkedError> {
+        let mut legs = Vec::new();
         for (network, operations) in groups {
-            let key = self.ledger(network).await?.signer();
-            let signer = key.public();
+            let signer = self.ledger(network).await?.signer().public();
             legs.push(Leg {
                 network,
                 signer,
                 operations,
             });
-            keys.push(key);
         }
         let unsigned = |error| LinkedError::Write(home.name.clone(), WriteError::Unsigned(format!("{error}")));
         let mut intent = Intent {
@@ -208,13 +223,37 @@ impl Shards {
         };
         self.ledgers.declare_by_cached_rules(&mut intent).await?;
         intent.check()?;
-        let mut signed = SignedIntent::new(intent);
-        keys.sort_by_key(KeySigner::public);
-        keys.dedup_by_key(|key| key.public());
-        for key in &keys {
-            let result = run_signer(key, move |key| Ok(signed.sign_with(key).map(|_| signed)?)).await;
-            signed = result.map_err(|error| LinkedError::Write(home.name.clone(), error))?;
+        Ok(intent)
+    }
+
+    /// Signs an intent with the key of each leg, and records it in the journal.
+    async fn sign_intent(&self, home: &Ledger, intent: Intent) -> Result<SignedIntent, LinkedError> {
+        let mut keys = BTreeMap::new();
+        for leg in &intent.legs {
+            keys.insert(leg.signer, self.ledger(leg.network).await?.signer());
         }
-        Ok(signed)
+        let (mut signed, unsent) = (SignedIntent::new(intent), |error| {
+            LinkedError::Write(home.name.clone(), error)
+        });
+        for key in keys.values() {
+            let result = run_signer(key, move |key| Ok(signed.sign_with(key).map(|_| signed)?)).await;
+            signed = result.map_err(|error| unsent(error.into()))?;
+        }
+        let recorded = record_in(self.journal.as_ref(), SignedWrite::Intent(signed.clone())).await;
+        recorded.map(|()| signed).map_err(unsent)
+    }
+}
+
+/// Like [`Client::check_failure`](crate::Client::check_failure), for an intent that its home shard reports as aborted.
+async fn check_abort(home: &Ledger, id: IntentId, decided_at: Height) -> Result<FailureCheck, LinkedError> {
+    match home.proven_decision(id, decided_at).await {
+        Ok(Decision::Abort) => Ok(FailureCheck::Failed),
+        Err(ProofError::Unsupported) => {
+            home.client.warn_of_trust();
+            Ok(FailureCheck::Failed)
+        }
+        // The nodes that reported an abort cannot be believed about the end of the intent either.
+        Ok(Decision::Commit) => Err(LinkedError::InDoubt(id, None)),
+        Err(_) => Ok(FailureCheck::Unproven),
     }
 }

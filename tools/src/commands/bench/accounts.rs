@@ -102,7 +102,7 @@ pub(super) fn transfer(plan: &BenchPlan, from: Account, to: Account) -> Vec<Oper
 
 /// Signs a transfer between two accounts as they were read.
 pub(super) fn sign(plan: &BenchPlan, from: Account, to: Account) -> Result<SignedTransaction, CliError> {
-    plan.signer.sign(transfer(plan, from, to), Vec::new())
+    Ok(plan.signer.sign(transfer(plan, from, to))?)
 }
 
 /// Scans all accounts, and checks that their number and the sum of their balances are unchanged.

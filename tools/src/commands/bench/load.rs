@@ -29,7 +29,7 @@ use super::stats::{BenchStats, StepOutcome, micros};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
-use crate::rpc::submit::{FinalStatus, submit_until_final};
+use crate::rpc::write::final_rejection;
 use crate::session::READ_TIMEOUT;
 
 /// How long a sender waits if no signed transaction is ready.
@@ -318,14 +318,14 @@ impl RunState {
         timeout: Duration,
     ) -> StepOutcome {
         self.update_stats(|stats| stats.resent = stats.resent.saturating_add(1));
-        match submit_until_final(client, transaction, timeout).await {
-            Ok(FinalStatus::Executed(receipt)) => self.outcome_of_executed(client, &receipt).await,
-            Ok(FinalStatus::Rejected(rejection)) => StepOutcome::Rejected(rejection.into()),
-            Ok(FinalStatus::Expired) => {
-                let text = format!("transaction {} expired before it was executed", transaction.id());
-                StepOutcome::Rejected(CliError::new(ExitKind::Rejected, "expired", text))
-            }
-            Err(error) => StepOutcome::Unresolved(error),
+        match client
+            .submit_until_final(transaction, false, timeout)
+            .await
+            .map_err(final_rejection)
+        {
+            Ok(status) => self.outcome_of_executed(client, &status).await,
+            Err(Ok(rejection)) => StepOutcome::Rejected(rejection.into()),
+            Err(Err(error)) => StepOutcome::Unresolved(error),
         }
     }
 

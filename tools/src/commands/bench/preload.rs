@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use quipu_client::Client;
+use quipu_client::{Client, Writer};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
 use tokio::task::JoinSet;
 
-use crate::error::{CliError, ExitKind};
-use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::{FinalStatus, submit_until_final};
+use crate::error::CliError;
 
 /// The number of preloading transactions in flight.
 const CONCURRENCY: usize = 16;
@@ -18,7 +16,7 @@ const CONCURRENCY: usize = 16;
 /// Sends each batch as one transaction of its signer, in any order, and fails unless all of them are applied.
 pub(super) async fn apply_batches(
     client: &Client,
-    batches: impl IntoIterator<Item = (&TransactionSigner, Result<Vec<Operation>, CliError>)>,
+    batches: impl IntoIterator<Item = (&Writer, Result<Vec<Operation>, CliError>)>,
     timeout: Duration,
 ) -> Result<(), CliError> {
     let mut tasks = JoinSet::new();
@@ -26,7 +24,7 @@ pub(super) async fn apply_batches(
         if tasks.len() >= CONCURRENCY {
             join_next(&mut tasks).await?;
         }
-        let (client, signed) = (client.clone(), signer.sign(operations?, Vec::new())?);
+        let (client, signed) = (client.clone(), signer.sign(operations?)?);
         tasks.spawn(async move { apply(&client, &signed, timeout).await });
     }
     while !tasks.is_empty() {
@@ -44,17 +42,11 @@ async fn join_next(tasks: &mut JoinSet<Result<(), CliError>>) -> Result<(), CliE
 }
 
 async fn apply(client: &Client, signed: &SignedTransaction, timeout: Duration) -> Result<(), CliError> {
-    match submit_until_final(client, signed, timeout).await? {
-        FinalStatus::Executed(receipt) if receipt.outcome == Outcome::Applied => Ok(()),
-        FinalStatus::Executed(receipt) => Err(CliError::general(
+    match client.submit_until_final(signed, false, timeout).await? {
+        status if status.outcome == Outcome::Applied => Ok(()),
+        status => Err(CliError::general(
             "internal",
-            format!("a transaction that preloads keys failed: {receipt:?}"),
-        )),
-        FinalStatus::Rejected(rejection) => Err(rejection.into()),
-        FinalStatus::Expired => Err(CliError::new(
-            ExitKind::Rejected,
-            "expired",
-            "a preloading transaction expired",
+            format!("a transaction that preloads keys failed: {status:?}"),
         )),
     }
 }

@@ -177,9 +177,9 @@ impl Transfer {
             if owner.is_none() {
                 return Err(CliError::refused(Detail::NoOwner, self.target.no_owner_text()).hint(NO_OWNER_HINT));
             }
-            self.sending
-                .execute(&session, global, output, &hand_over(&membership)?, None)
-                .await
+            let sender = self.sending.sender(global, output);
+            let writer = sender.writer(&session, None);
+            sender.execute(&session, &writer, &hand_over(&membership)?).await
         })?;
         executed.report(output)
     }

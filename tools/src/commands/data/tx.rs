@@ -5,12 +5,13 @@
 
 pub(crate) mod apply;
 mod delete;
-mod delivery;
+pub(crate) mod delivery;
 pub(crate) mod import;
 mod journal;
 mod key_order;
 mod pipeline;
 mod put;
+mod save_file;
 pub(crate) mod send;
 mod show;
 mod signed_file;

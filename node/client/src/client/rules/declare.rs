@@ -19,6 +19,7 @@ use quipu_ledger::system::{SYSTEM_NAMESPACE, system_key};
 
 use super::cache::{KnownRules, RulesByNamespace};
 use super::{MAX_LOADED_BYTES, RulesError};
+use crate::client::decision::{Failure, Part};
 use crate::client::values::Values;
 use crate::protocol::Unavailable;
 use crate::{Client, ClientError, ReadError};
@@ -113,12 +114,12 @@ impl Client {
             return false;
         };
         let is_added = usize::try_from(operation).is_ok_and(|index| index >= given);
-        let is_outdated = detail == Some(Detail::UndeclaredRead)
-            || is_added && matches!(detail, Some(Detail::WrongShard | Detail::NotRouted));
-        if is_outdated {
+        let at = if is_added { Part::Read } else { Part::Other };
+        let is_outdated = Failure::new(detail, at).has_outdated_reads();
+        if is_outdated && detail.is_some() {
             self.forget_rules();
         }
-        is_outdated || is_added && detail.is_none()
+        is_outdated
     }
 
     /// Evaluates the rules for `operations` and their declared reads on the current state, and submits nothing. It checks

@@ -49,10 +49,10 @@ impl ExpiredHolds<'_> {
         let session = sending.open(global)?;
         session.run(async {
             let (time, voids, rows) = self.find(&session).await?;
-            let send = async |void: &Prepared| {
-                let operations = void.operations()?;
-                result_of(&sending.execute(&session, global, output, &operations, None).await?)
-            };
+            let sender = sending.sender(global, output);
+            let writer = sender.writer(&session, None);
+            let send =
+                async |void: &Prepared| result_of(&sender.execute(&session, &writer, &void.operations()?).await?);
             let to_send = voids.iter().filter(|_| !self.is_dry_run);
             let (mut sent, mut results) = (stream::iter(to_send).map(&send).buffered(MAX_IN_FLIGHT), Vec::new());
             while let Some(result) = sent.next().await {

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use self::earlier::Earlier;
 use self::payments::{ColumnArgs, PaymentFile, PaymentRow};
 use self::pipeline::{ImportSummary, Importer};
-use super::context::AssetContext;
+use super::plan::online_context;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::data::tx::wait::WaitArgs;
 use crate::error::{CliError, ExitKind};
@@ -35,6 +35,8 @@ use crate::session::{READ_TIMEOUT, Session};
 
 /// The error message lists at most this many refused rows.
 const MAX_LISTED_REFUSALS: usize = 100;
+/// Maximum number of reads that await a response.
+const CONCURRENT_READS: usize = 128;
 /// A dry run shows this many payments.
 const SHOWN_PAYMENTS: usize = 5;
 
@@ -65,13 +67,13 @@ impl Import {
         let input = RecordInput::open(&self.file)?;
         let file = PaymentFile::read(&input, &self.read, &self.columns)?;
         session.run(async {
-            let mut context = AssetContext::online(&session, output).await?;
+            let mut context = online_context(&session).await?;
             let assets = context.assets(&self.namespace).await?;
             let spinner = Progress::spinner(output, "checking");
             let (rows, findings) = file.prepare(&mut context, &self.namespace).await?;
             drop(spinner);
             findings.show(output);
-            let mut importer = Importer::new(context, assets, output);
+            let mut importer = Importer::new(&session, context, assets, output);
             let unpaid = importer.skip_used_ids(&rows).await?;
             let about = [
                 ("payments", json!(rows.len().to_string())),

@@ -78,15 +78,9 @@ impl UserPlan {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<(), CliError> {
-        let send = async |operations: &[Operation], is_retry: bool| {
-            if is_retry {
-                sending.remove_saved()?;
-            }
-            let executed = sending.execute(session, global, output, operations, claims).await?;
-            let detail = executed.detail;
-            Ok::<_, CliError>((executed, detail))
-        };
-        let executed = self.plan.execute(send).await;
+        let sender = sending.sender(global, output);
+        let sent = self.plan.send(&sender.writer(session, claims)).await;
+        let executed = sender.confirm(session, sent).await;
         let mut executed = executed.map_err(|failure| self.with_retry_hint(failure))?;
         let (status, sent) = (&executed.status, executed.claimed.operations.as_slice());
         let Some(index) = describe::failed_operation(status.outcome) else {

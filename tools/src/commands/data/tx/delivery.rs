@@ -1,44 +1,52 @@
-//! How one transaction of a bulk submission reaches its final status, past locks and moving buckets.
+//! Sends one record of a bulk submission, to a ledger or to the shard of its key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::Client;
-use quipu_client::linked::{Backoff, Ledger, LinkedError, Shards};
-use quipu_client::protocol::{Consistency, TransactionStatus};
-use quipu_client::rules::{MAX_ATTEMPTS, RuleRefusal};
+use quipu_client::linked::{Ledger, LinkedError, Shards};
+use quipu_client::protocol::{Rejection, TransactionStatus};
+use quipu_client::{Client, Delivery, Draft, Ending, Writer};
 use quipu_crypto::id::{Height, NetworkId};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::shard::Bucket;
-use quipu_ledger::transaction::SignedTransaction;
 use tokio::sync::{Mutex, OnceCell};
 
-use super::journal::{Journal, Saved};
+use super::journal::{Attempt, Journal, Saved};
 use super::submit::current_executed_height;
 use super::wait::keep_highest;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::rpc::declared_reads::{DeclaredReads, split_record};
-use crate::rpc::locks::{LockHolder, submit_past_locks};
+use crate::rpc::locks::LockHolder;
 use crate::rpc::refusal;
-use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::{FinalStatus, is_proven_failure};
+use crate::rpc::write::{final_rejection, unresolved_error};
 use crate::session::Session;
 
-/// A transaction whose status is final.
+/// A record whose transaction is in the chain.
 pub(super) struct Finished {
-    pub(super) status: FinalStatus,
-    pub(super) detail: Option<Detail>,
-    pub(super) rule: Option<RuleRefusal>,
+    pub(super) delivery: Delivery,
     /// Whether it was refused only because the ledger already holds what it writes or, on a shard, was applied by an
     /// earlier run.
     pub(super) is_repeat: bool,
     /// The intent at whose lock it has failed.
     pub(super) holder: LockHolder,
+}
+
+/// Why a record has no final outcome in the chain.
+pub(crate) enum Undelivered {
+    /// A node did not admit it. The run continues.
+    Rejected(Rejection),
+    /// Its outcome is unknown, so no later record may overtake it.
+    Unresolved(CliError),
+}
+
+impl<E: Into<CliError>> From<E> for Undelivered {
+    fn from(error: E) -> Self {
+        Self::Unresolved(error.into())
+    }
 }
 
 /// Signs the records of an import for the shards that serve their keys.
@@ -47,7 +55,7 @@ pub(super) struct ShardRouter {
     global: GlobalArgs,
     output: Output,
     lifetime: Option<Duration>,
-    journal: Option<Journal>,
+    journal: Option<Arc<Journal>>,
     /// The shards that have been needed. Each is contacted on its own, so that none waits for another.
     targets: Mutex<BTreeMap<NetworkId, Arc<Connection>>>,
     /// The shards that have stopped responding. They get no further records.
@@ -65,54 +73,49 @@ type Connection = OnceCell<Result<Arc<Target>, CliError>>;
 struct Target {
     ledger: Ledger,
     /// Each shard has its own maximum lifetime and its own time.
-    signer: TransactionSigner,
+    writer: Writer,
     /// Transactions at or below this height were executed before this run.
     start_height: Height,
 }
 
-/// Sends a transaction until its status is final, and finds out why a policy refused it. With a `signer`, it waits for
-/// a locked key, and corrects the [`DeclaredReads`].
-///
-/// Each successor is added to the `journal` under the record's number. Otherwise a node could tell a resumed import that
-/// the first transaction failed with `wrong_shard`, and have the record signed again although a successor was applied.
-pub(super) async fn finish(
-    client: &Client,
-    transaction: &SignedTransaction,
-    signer: Option<&TransactionSigner>,
-    is_resumable: bool,
-    timeout: Duration,
-    is_new: bool,
-    journal: Option<(&Journal, u64)>,
-) -> Result<Finished, CliError> {
-    let operations = &transaction.body().operations;
-    let given = split_record(operations).0.len();
-    let signer = signer.map(|signer| (signer, DeclaredReads { given, is_resumable }));
-    let save = |successor: SignedTransaction| async move {
-        match journal {
-            Some((journal, record)) => journal.add_attempt(record, &successor).await,
-            None => Ok(()),
+/// Splits the operations of an imported record after its put, into the record's own and its declared reads.
+pub(super) fn split_record(operations: &[Operation]) -> (&[Operation], &[Operation]) {
+    let reads = operations.iter().rev().take_while(|it| !it.writes()).count();
+    operations.split_at(operations.len().saturating_sub(reads))
+}
+
+/// Sends a record. A failure that may have a remedy is not final, because a resumed import may send the record again.
+/// The caller judges the two such failures that it can name: at a lock, and at the wrong shard.
+pub(crate) async fn send_record(writer: &Writer, draft: Draft) -> Result<Delivery, Undelivered> {
+    let delivery = match writer.send(draft).await {
+        Ok(delivery) => delivery,
+        Err(error) => return Err(Undelivered::Rejected(final_rejection(error)?)),
+    };
+    match delivery.ending {
+        Ending::Unexplained(error) => Err(error.into()),
+        Ending::Unproven if !matches!(delivery.detail, Some(Detail::Locked | Detail::WrongShard)) => {
+            Err(unresolved_error(&delivery.transaction).into())
         }
-    };
-    let (status, detail) = submit_past_locks(client, transaction, signer, timeout, is_new, save).await?;
-    let is_repeat = matches!(detail, Some(Detail::AlreadyWritten | Detail::IdUsed))
-        && refusal::is_repeat(client, operations, timeout).await?;
-    let holder = match (&status, detail) {
-        (FinalStatus::Executed(status), Some(Detail::Locked)) => {
-            LockHolder::of_failure(client, status, operations, timeout).await
-        }
-        _ => LockHolder::default(),
-    };
-    let rule = match &status {
-        FinalStatus::Executed(status) => refusal::read_rule(client, status, detail, operations, timeout).await,
-        _ => None,
-    };
-    Ok(Finished {
-        rule,
-        status,
-        detail,
-        is_repeat,
-        holder,
-    })
+        _ => Ok(delivery),
+    }
+}
+
+impl Finished {
+    /// Reads what the report of a refusal needs.
+    pub(super) async fn read(client: &Client, delivery: Delivery, timeout: Duration) -> Result<Self, CliError> {
+        let is_repeat = matches!(delivery.detail, Some(Detail::AlreadyWritten | Detail::IdUsed))
+            && Box::pin(refusal::is_repeat(
+                client,
+                &delivery.transaction.body().operations,
+                timeout,
+            ))
+            .await?;
+        Ok(Self {
+            holder: LockHolder::of_failure(client, &delivery, timeout).await,
+            delivery,
+            is_repeat,
+        })
+    }
 }
 
 impl ShardRouter {
@@ -129,7 +132,7 @@ impl ShardRouter {
             global: global.clone(),
             output,
             lifetime,
-            journal,
+            journal: journal.map(Arc::new),
             targets: Mutex::default(),
             down: Mutex::default(),
             stalled: Mutex::default(),
@@ -159,123 +162,72 @@ impl ShardRouter {
         self.journal.as_ref()?.saved(record)
     }
 
-    /// Like [`finish`], for a record's operations on one plain key. They are signed again only after a receipt shows a
-    /// failure, so at most one of their transactions is applied. After an error, later records of the key fail too.
-    pub(super) async fn finish(
-        &self,
-        record: u64,
-        operations: &[Operation],
-        timeout: Duration,
-    ) -> Result<Finished, CliError> {
-        let key = operations.first().map(Operation::key).unwrap_or_default();
-        let bucket = Bucket::of(key);
+    /// Sends a record's operations on one plain key. After an unknown outcome, later records of the key fail too.
+    pub(super) async fn finish(&self, record: u64, operations: &[Operation]) -> Result<Finished, Undelivered> {
+        let bucket = Bucket::of(operations.first().map(Operation::key).unwrap_or_default());
         if let Some(failure) = self.stalled.lock().await.get(&bucket) {
-            return Err(failure.clone());
+            return Err(failure.clone().into());
         }
-        let result = self.deliver(record, key, operations, timeout).await;
-        if let Err(failure) = &result {
+        let result = self.deliver(record, operations).await;
+        if let Err(Undelivered::Unresolved(failure)) = &result {
             self.stalled.lock().await.insert(bucket, failure.clone());
         }
         result
     }
 
-    async fn deliver(
-        &self,
-        record: u64,
-        key: &[u8],
-        operations: &[Operation],
-        timeout: Duration,
-    ) -> Result<Finished, CliError> {
-        self.shards.refresh().await;
-        let mut backoff = Backoff::new(timeout);
+    async fn deliver(&self, record: u64, operations: &[Operation]) -> Result<Finished, Undelivered> {
         let mut saved = match self.saved(record) {
-            Some(Saved::Attempted(attempt)) => Some(attempt),
+            Some(Saved::Attempted(attempt)) => Some(&**attempt),
             _ => None,
         };
-        let (operations, reads) = split_record(operations);
-        let (mut reads, mut corrections) = (Some(reads.to_vec()), 1..MAX_ATTEMPTS);
-        loop {
-            let Ok([(routed, stored)]) = <[_; 1]>::try_from(self.shards.split(operations)?) else {
-                return Err(CliError::general("internal", "the keys of a record span shards"));
-            };
-            let (network, is_new) = (saved.map_or(routed, |attempt| attempt.network), saved.is_none());
-            let target = self.target(network).await?;
-            let (ledger, signer) = (&target.ledger, &target.signer);
-            let reads = match reads.take() {
-                Some(reads) => reads,
-                // If this fails, the ledger refuses the record for its undeclared read.
-                None => ledger
-                    .client
-                    .declare_reads(ledger.signer().public(), &stored, timeout)
-                    .await
-                    .unwrap_or_default(),
-            };
-            let sign = || match saved.take() {
-                Some(attempt) => attempt.sign(stored, &ledger.signer()),
-                None => signer.sign([stored, reads].concat(), Vec::new()),
-            };
-            let transaction = signer.in_turn(sign).await?;
-            if let Some(journal) = self.journal.as_ref().filter(|_| is_new) {
-                journal.add_attempt(record, &transaction).await?;
+        let (is_resumed, (operations, reads)) = (saved.is_some(), split_record(operations));
+        let send = |network, stored| self.send(record, saved.take(), network, stored, reads);
+        let delivery = self.shards.deliver(operations, send).await?;
+        let delivery = delivery.ok_or_else(|| CliError::general("internal", "the keys of a record span shards"))?;
+        let (network, status) = (delivery.transaction.body().network, delivery.status);
+        let Target {
+            ledger, start_height, ..
+        } = &*self.target(network).await?;
+        if delivery.detail == Some(Detail::WrongShard) && self.journal.is_some() {
+            // A resumed import may get the receipt and send the record again, so its outcome is not final.
+            return Err(LinkedError::NotCertified(ledger.name.clone()).into());
+        }
+        let mut finished = Finished::read(&ledger.client, delivery, ledger.timeout).await?;
+        keep_highest(self.highest.lock().await.entry(network).or_default(), status);
+        let is_applied = status.outcome == Outcome::Applied;
+        finished.is_repeat |= is_applied && is_resumed && status.version.height <= *start_height;
+        if let Some(journal) = self.journal.as_ref().filter(|_| is_applied || finished.is_repeat) {
+            journal.add_applied(record)?;
+        }
+        Ok(finished)
+    }
+
+    /// Sends the attempt that an earlier run has saved, wherever the bucket is now, or else signs for the shard `routed`.
+    async fn send(
+        &self,
+        record: u64,
+        saved: Option<&Attempt>,
+        routed: NetworkId,
+        stored: Vec<Operation>,
+        reads: &[Operation],
+    ) -> Result<Delivery, Undelivered> {
+        let (network, given) = (saved.map_or(routed, |attempt| attempt.network), stored.len());
+        let Target { ledger, writer, .. } = &*self.target(network).await?;
+        let draft = match saved {
+            Some(attempt) => Draft::signed(attempt.sign(stored, ledger, writer).await?, false).replaceable(given),
+            None => Draft::declared(stored, reads.to_vec()),
+        };
+        let writer = match &self.journal {
+            Some(journal) => &writer.clone().with_journal(journal.of_record(record)),
+            None => writer,
+        };
+        match send_record(writer, draft.proving(Shards::MOVED)).await {
+            Err(Undelivered::Unresolved(failure)) => {
+                self.journal.as_deref().map_or(Ok(()), Journal::check)?;
+                let mut down = self.down.lock().await;
+                Err(down.entry(network).or_insert(on_shard(ledger, failure)).clone().into())
             }
-            let (client, journal) = (&ledger.client, self.journal.as_ref().zip(Some(record)));
-            let mut finished = match finish(client, &transaction, Some(signer), true, timeout, is_new, journal).await {
-                Ok(finished) => finished,
-                Err(failure) => {
-                    return Err(self
-                        .down
-                        .lock()
-                        .await
-                        .entry(network)
-                        .or_insert(on_shard(ledger, failure))
-                        .clone());
-                }
-            };
-            let FinalStatus::Executed(status) = &mut finished.status else {
-                return Ok(finished);
-            };
-            if finished.detail == Some(Detail::WrongShard)
-                && is_proven_failure(&ledger.client, status, &mut finished.detail, timeout).await
-            {
-                // A saved attempt can be for a shard that the routes have left behind already.
-                if network == routed {
-                    self.shards.correct(&mut backoff).await?;
-                }
-                // A read waits until a shard serves the bucket, without adding failed transactions to a chain.
-                self.shards.get(key, None, Consistency::Linearizable).await?;
-                continue;
-            }
-            // The put must be what has failed, because a transaction that fails at a read has its own successor.
-            let declared = DeclaredReads {
-                given: operations.len(),
-                is_resumable: true,
-            };
-            let lacks_reads = finished.detail == Some(Detail::UndeclaredRead)
-                && corrections.next().is_some()
-                && DeclaredReads::after(operations)
-                    .correct(&ledger.client, transaction.body(), (status, finished.detail), timeout)
-                    .await
-                    .is_some();
-            if lacks_reads
-                && declared.inverted(transaction.body(), status).is_none()
-                && is_proven_failure(&ledger.client, status, &mut finished.detail, timeout).await
-                && declared
-                    .is_confirmed(&ledger.client, transaction.body(), status, timeout)
-                    .await
-            {
-                continue;
-            }
-            if (lacks_reads || finished.detail == Some(Detail::WrongShard)) && self.journal.is_some() {
-                // A resumed import may get the receipt and send the record again, so its outcome is not final.
-                return Err(LinkedError::NotCertified(ledger.name.clone()).into());
-            }
-            keep_highest(self.highest.lock().await.entry(network).or_default(), *status);
-            let is_applied = status.outcome == Outcome::Applied;
-            finished.is_repeat |= is_applied && !is_new && status.version.height <= target.start_height;
-            if let Some(journal) = self.journal.as_ref().filter(|_| is_applied || finished.is_repeat) {
-                journal.add_applied(record)?;
-            }
-            return Ok(finished);
+            sent => sent,
         }
     }
 
@@ -294,11 +246,11 @@ impl ShardRouter {
         let start_height = current_executed_height(&session, self.global.timeout).await;
         let start_height = start_height.map_err(|failure| on_shard(&ledger, failure))?;
         let ledger = self.shards.ledger(network).await?;
-        let mut signer = TransactionSigner::new(&session, self.lifetime);
-        signer.follow_time_and_lifetime(&session, self.output).await;
+        let writer = session.writer(self.lifetime, ledger.timeout, self.output);
+        writer.refresh_expiry().await;
         Ok(Arc::new(Target {
             ledger,
-            signer,
+            writer,
             start_height,
         }))
     }

@@ -28,7 +28,7 @@ use self::claiming::Claiming;
 use self::declaring::Declaring;
 use self::entries::ImportEntries;
 use self::survey::ImportReport;
-use super::delivery::ShardRouter;
+use super::delivery::{ShardRouter, split_record};
 use super::journal::{Journal, Subject};
 use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter};
 use super::signed_file::{SignedFileReader, SignedFileWriter};
@@ -41,10 +41,8 @@ use crate::output::format::{read_duration, read_namespace};
 use crate::output::progress::Progress;
 use crate::records::{RecordFileArgs, RecordInput};
 use crate::rpc::claims::ClaimArgs;
-use crate::rpc::declared_reads::split_record;
 use crate::rpc::refusal::ASSETS_HINT;
 use crate::rpc::shards::{find_shards, run_with_ledgers};
-use crate::rpc::signer::TransactionSigner;
 use crate::session::{BULK_TIMEOUT, Session};
 
 /// The transactions of an import, in the order of its records.
@@ -109,7 +107,6 @@ impl Import {
             },
         )?;
         self.wait.check(&session)?;
-        let mut signer = TransactionSigner::new(&session, self.expires_in);
         let input = RecordInput::open(&self.file)?;
         let report = self.check_input(&input, output)?;
         let timeout = global.timeout.unwrap_or(BULK_TIMEOUT);
@@ -157,11 +154,13 @@ impl Import {
             } else {
                 None
             };
-            signer.follow_time_and_lifetime(&session, output).await;
+            let writer = Arc::new(session.writer(self.expires_in, timeout, output));
+            writer.refresh_expiry().await;
             let mut submitter = BulkSubmitter {
                 client: session.client.clone(),
                 timeout,
-                signer: Arc::new(signer),
+                writer,
+                signs_slowly: session.key.as_secret_key().is_none(),
                 waits_for_locks: true,
                 router: router.clone(),
                 save,
@@ -245,7 +244,7 @@ impl Import {
         let namespace = &self.namespace;
         match (policy, &report.first_conflict) {
             (Some(Policy::Owned), _) => {
-                let owner = self.claims.owner(session, timeout).await?;
+                let owner = self.claims.online(session, timeout).owner().await?;
                 report.check_size_with_claim(input, namespace, &owner)?;
                 Ok(Some(owner))
             }

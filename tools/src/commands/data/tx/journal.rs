@@ -8,20 +8,22 @@ use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 
 use hex::FromHex;
+use quipu_client::linked::Ledger;
+use quipu_client::{SignedWrite, Writer};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, TimeMs};
-use quipu_crypto::signer::KeySigner;
 use quipu_ledger::atomic_file::sync_dir_if_possible;
 use quipu_ledger::codec;
 use quipu_ledger::limits::MAX_TRANSACTION_BYTES;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
 
+use super::delivery::split_record;
 use crate::error::CliError;
-use crate::rpc::declared_reads::split_record;
 
 /// First word of the header line.
 pub(super) const MAGIC: &str = "quipu-import-journal";
@@ -57,6 +59,7 @@ pub(super) enum Saved {
 }
 
 /// An open journal, locked until it is dropped.
+#[derive(Debug)]
 pub(super) struct Journal {
     file: Arc<File>,
     path: PathBuf,
@@ -68,19 +71,40 @@ pub(super) struct Journal {
     synced: tokio::sync::Mutex<u64>,
 }
 
+/// The part of a journal in which a writer records the attempts of one record.
+#[derive(Debug)]
+struct RecordJournal(Arc<Journal>, u64);
+
+impl quipu_client::Journal for RecordJournal {
+    fn record(&self, write: SignedWrite) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + '_>> {
+        Box::pin(async move {
+            let SignedWrite::Transaction(signed) = write else {
+                return Err(io::Error::other("the file cannot hold an intent"));
+            };
+            let added = self.0.add_attempt(self.1, &signed).await;
+            added.map_err(|failure| io::Error::other(failure.message))
+        })
+    }
+}
+
 impl Attempt {
-    /// The attempt's transaction. Fails if `operations` or `key` give another one.
-    pub(super) fn sign(&self, operations: Vec<Operation>, key: &dyn KeySigner) -> Result<SignedTransaction, CliError> {
+    /// The attempt's transaction. Fails if `operations` or the key of `ledger` give another one.
+    pub(super) async fn sign(
+        &self,
+        operations: Vec<Operation>,
+        ledger: &Ledger,
+        writer: &Writer,
+    ) -> Result<SignedTransaction, CliError> {
         let body = TransactionBody {
             version: TRANSACTION_VERSION,
             network: self.network,
-            sender: key.public(),
+            sender: ledger.signer().public(),
             nonce: self.nonce,
             expires_at: self.expires_at,
             operations: [operations, self.reads.clone()].concat(),
             memo: Vec::new(),
         };
-        let signed = Some(SignedTransaction::sign_with(body, key)?).filter(|signed| signed.id().0 == self.id);
+        let signed = Some(writer.sign_body(body).await?).filter(|signed| signed.id().0 == self.id);
         signed.ok_or_else(|| {
             CliError::general(
                 "resume",
@@ -146,8 +170,18 @@ impl Journal {
         self.saved.get(&record)
     }
 
+    /// The journal for the writer of the record with this number.
+    pub(super) fn of_record(self: &Arc<Self>, record: u64) -> Arc<dyn quipu_client::Journal> {
+        Arc::new(RecordJournal(Arc::clone(self), record))
+    }
+
+    /// Fails if a write or a sync has failed. A writer reports only the text of that error.
+    pub(super) fn check(&self) -> Result<(), CliError> {
+        self.appended.lock().clone().map(drop)
+    }
+
     /// Records that `transaction` is about to be sent. That is durable when this returns.
-    pub(super) async fn add_attempt(&self, record: u64, transaction: &SignedTransaction) -> Result<(), CliError> {
+    async fn add_attempt(&self, record: u64, transaction: &SignedTransaction) -> Result<(), CliError> {
         let (body, id) = (transaction.body(), transaction.id().0);
         let (nonce, expires_at) = (hex::encode(body.nonce), body.expires_at.get());
         let reads = match split_record(&body.operations).1 {

@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quipu_client::Client;
 use quipu_client::protocol::{Rejection, TransactionStatus};
 use quipu_client::rules::RuleRefusal;
+use quipu_client::{Client, Delivery, Draft, Writer};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::delivery::{Finished, ShardRouter, finish};
+use super::delivery::{Finished, ShardRouter, Undelivered, send_record, split_record};
 use super::key_order::{KeyOrderQueue, Ticket};
 use super::signed_file::SignedFileWriter;
 use super::wait::keep_highest;
@@ -34,10 +34,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::describe;
 use crate::output::format::with_fields;
 use crate::output::progress::Progress;
-use crate::rpc::declared_reads::split_record;
 use crate::rpc::refusal;
-use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::FinalStatus;
 
 /// Maximum number of transactions sent and awaiting a response.
 const MAX_IN_FLIGHT: usize = 1024;
@@ -87,10 +84,8 @@ pub(super) struct BulkSummary {
     first_rule: Option<(RuleRefusal, TransactionId)>,
     /// The executed transaction with the highest position in the chain.
     pub(super) highest: Option<TransactionStatus>,
-    pub(super) last: Option<TransactionStatus>,
-    /// The cause if a policy refused `last`.
-    pub(super) last_detail: Option<Detail>,
-    pub(super) last_rule: Option<RuleRefusal>,
+    /// The transaction that has finished last.
+    pub(super) last: Option<Delivery>,
     /// Whether `last` was refused only because the ledger already holds what it writes.
     pub(super) last_is_repeat: bool,
 }
@@ -100,7 +95,9 @@ pub(super) struct BulkSubmitter {
     pub(super) client: Client,
     /// The timeout of each transaction.
     pub(super) timeout: Duration,
-    pub(super) signer: Arc<TransactionSigner>,
+    pub(super) writer: Arc<Writer>,
+    /// Whether the key is in an agent.
+    pub(super) signs_slowly: bool,
     /// Whether the transactions are those of an import. One that fails at a lock or a declared read is then replaced.
     pub(super) waits_for_locks: bool,
     /// For a sharded namespace. It signs each transaction when it is sent, and has its own save file.
@@ -128,7 +125,7 @@ impl BulkPayload {
 struct BulkRun<'d> {
     submitter: &'d mut BulkSubmitter,
     order: KeyOrderQueue<Key, LabelledTransaction>,
-    in_flight: JoinSet<(Ticket, LabelledTransaction, Result<Finished, CliError>)>,
+    in_flight: JoinSet<(Ticket, LabelledTransaction, Result<Finished, Undelivered>)>,
     summary: BulkSummary,
     failure: Option<CliError>,
     /// Why a shard did not take a record.
@@ -172,7 +169,7 @@ impl BulkSubmitter {
 impl BulkRun<'_> {
     async fn drive(&mut self, incoming: &mut mpsc::Receiver<Result<BulkItem, CliError>>) {
         let mut has_more = true;
-        let batch_size = if self.submitter.signer.uses_agent() {
+        let batch_size = if self.submitter.signs_slowly {
             AGENT_BATCH_SIZE
         } else {
             SIGN_BATCH_SIZE
@@ -209,7 +206,7 @@ impl BulkRun<'_> {
                     label,
                     content: BulkPayload::Unsigned(operations),
                 }) if self.submitter.router.is_none() => {
-                    let transaction = self.submitter.signer.sign(operations, Vec::new())?;
+                    let transaction = self.submitter.writer.sign(operations)?;
                     newly_signed.push(transaction.clone());
                     let content = BulkPayload::Signed(transaction);
                     signed.push((BulkItem { label, content }, true));
@@ -245,7 +242,7 @@ impl BulkRun<'_> {
             };
             self.summary.submitted = self.summary.submitted.saturating_add(1);
             let (client, timeout) = (self.submitter.client.clone(), self.submitter.timeout);
-            let signer = Some(Arc::clone(&self.submitter.signer)).filter(|_| self.submitter.waits_for_locks);
+            let (writer, is_import) = (Arc::clone(&self.submitter.writer), self.submitter.waits_for_locks);
             let (router, is_resumable) = (self.submitter.router.clone(), self.submitter.save.is_some());
             // Tickets count the source's items from 0, so they number the records.
             if router.as_ref().is_some_and(|router| router.was_applied(ticket)) {
@@ -257,13 +254,21 @@ impl BulkRun<'_> {
             self.in_flight.spawn(async move {
                 let final_status = match (&item.content, router) {
                     (BulkPayload::Signed(signed), _) => {
-                        finish(&client, signed, signer.as_deref(), is_resumable, timeout, is_new, None).await
+                        let mut draft = Draft::signed(signed.clone(), is_new);
+                        if is_import {
+                            draft = draft.replaceable(split_record(&signed.body().operations).0.len());
+                        }
+                        // The save file has only the first transaction of each record.
+                        if is_resumable {
+                            draft = draft.replayable();
+                        }
+                        async { Ok(Finished::read(&client, send_record(&writer, draft).await?, timeout).await?) }.await
                     }
                     (BulkPayload::Unsigned(operations), Some(router)) => {
-                        Box::pin(router.finish(ticket, operations, timeout)).await
+                        Box::pin(router.finish(ticket, operations)).await
                     }
                     (BulkPayload::Unsigned(_), None) => {
-                        Err(CliError::general("internal", "a transaction was not signed"))
+                        Err(CliError::general("internal", "a transaction was not signed").into())
                     }
                 };
                 (ticket, (item, is_new), final_status)
@@ -273,7 +278,7 @@ impl BulkRun<'_> {
 
     fn on_task_finished(
         &mut self,
-        joined: Result<(Ticket, LabelledTransaction, Result<Finished, CliError>), tokio::task::JoinError>,
+        joined: Result<(Ticket, LabelledTransaction, Result<Finished, Undelivered>), tokio::task::JoinError>,
     ) {
         let (ticket, (BulkItem { label, content }, _), final_status) = match joined {
             Ok(joined) => joined,
@@ -284,19 +289,26 @@ impl BulkRun<'_> {
             }
         };
         match final_status {
-            Ok(final_status) => {
-                self.record_outcome(&label, content.operations(), &final_status);
-                if self.submitter.waits_for_locks && final_status.detail == Some(Detail::Locked) {
-                    let text = format!("stopped at {label}: {}{}", Detail::Locked, final_status.holder.suffix());
+            Ok(finished) => {
+                if self.submitter.waits_for_locks && finished.delivery.detail == Some(Detail::Locked) {
+                    let text = format!("stopped at {label}: {}{}", Detail::Locked, finished.holder.suffix());
                     let hint = "`quipu relay --once` finishes the intent; then repeat the import, with --resume if it \
                                 has --save";
                     self.failure
                         .get_or_insert(CliError::refused(Detail::Locked, text).hint(hint));
                 }
-                self.order.done(ticket);
-                self.submitter.progress.advance(1);
+                self.record_outcome(&label, content.operations(), finished);
             }
-            Err(failure) => {
+            Err(Undelivered::Rejected(rejection)) => {
+                let mut reason = describe::rejection(&rejection, content.operations());
+                // Unlike other rejections, this one is temporary: a saved transaction can be submitted again later.
+                if let Rejection::ExpiryTooFar { expires_at, latest } = rejection {
+                    let minutes = expires_at.get().saturating_sub(latest.get()).div_ceil(60_000);
+                    reason = format!("{reason}; it becomes valid in {minutes} min");
+                }
+                self.summary.add_failure(&label, &reason);
+            }
+            Err(Undelivered::Unresolved(failure)) => {
                 self.summary.unresolved = self.summary.unresolved.saturating_add(1);
                 if self.submitter.router.is_some() && failure.exit == ExitKind::Unavailable {
                     self.shard_failure.get_or_insert(failure);
@@ -304,77 +316,53 @@ impl BulkRun<'_> {
                 } else {
                     self.failure.get_or_insert(failure);
                 }
+                return;
             }
         }
+        self.order.done(ticket);
+        self.submitter.progress.advance(1);
     }
 
-    fn record_outcome(&mut self, label: &str, operations: &[Operation], finished: &Finished) {
-        let (summary, rule) = (&mut self.summary, finished.rule.as_ref());
-        let (counter, reason) = match &finished.status {
-            FinalStatus::Executed(status) => {
-                (summary.last, summary.last_detail) = (Some(*status), finished.detail);
-                summary.last_rule = rule.cloned();
-                keep_highest(&mut summary.highest, *status);
-                summary.last_is_repeat = finished.is_repeat;
-                match status.outcome {
-                    _ if finished.is_repeat => (&mut summary.already_executed, None),
-                    Outcome::Failed(reason)
-                        if finished.detail == Some(Detail::Locked) && self.submitter.waits_for_locks =>
-                    {
-                        (
-                            &mut summary.failed,
-                            Some(refusal::reason_text(reason, finished.detail, rule, operations)),
-                        )
+    fn record_outcome(&mut self, label: &str, operations: &[Operation], finished: Finished) {
+        let (
+            summary,
+            Delivery {
+                status, detail, rule, ..
+            },
+        ) = (&mut self.summary, &finished.delivery);
+        keep_highest(&mut summary.highest, *status);
+        let stops_import = *detail == Some(Detail::Locked) && self.submitter.waits_for_locks;
+        let is_old = (self.submitter.start_height).is_some_and(|before| status.version.height <= before);
+        match status.outcome {
+            _ if finished.is_repeat || is_old && !stops_import => {
+                summary.already_executed = summary.already_executed.saturating_add(1);
+            }
+            Outcome::Applied => summary.applied = summary.applied.saturating_add(1),
+            Outcome::Failed(reason) => {
+                let reason = refusal::reason_text(reason, *detail, rule.as_ref(), operations);
+                summary.add_failure(label, &(reason + &finished.holder.suffix()));
+                if let Some(detail) = *detail {
+                    if summary.first_detail.is_none() {
+                        summary.first_detail = Some(detail);
+                        summary.first_rule = rule.clone().map(|rule| (rule, status.id));
                     }
-                    _ if self
-                        .submitter
-                        .start_height
-                        .is_some_and(|before| status.version.height <= before) =>
-                    {
-                        (&mut summary.already_executed, None)
-                    }
-                    Outcome::Applied => (&mut summary.applied, None),
-                    Outcome::Failed(reason) => (
-                        &mut summary.failed,
-                        Some(refusal::reason_text(reason, finished.detail, rule, operations)),
-                    ),
+                    let count = summary.details.entry(detail.code()).or_default();
+                    *count = count.saturating_add(1);
                 }
             }
-            // Unlike other rejections, this one is temporary: a saved transaction can be submitted again later.
-            FinalStatus::Rejected(rejection @ Rejection::ExpiryTooFar { expires_at, latest }) => {
-                let minutes = expires_at.get().saturating_sub(latest.get()).div_ceil(60_000);
-                let reason = describe::rejection(rejection, operations);
-                (
-                    &mut summary.failed,
-                    Some(format!("{reason}; it becomes valid in {minutes} min")),
-                )
-            }
-            FinalStatus::Rejected(rejection) => (&mut summary.failed, Some(describe::rejection(rejection, operations))),
-            FinalStatus::Expired => (
-                &mut summary.failed,
-                Some("it expired and will never be executed".to_owned()),
-            ),
-        };
-        *counter = counter.saturating_add(1);
-        if let Some(detail) = finished.detail.filter(|_| reason.is_some()) {
-            if summary.first_detail.is_none() {
-                summary.first_detail = Some(detail);
-                summary.first_rule = rule.cloned().zip(summary.last.map(|status| status.id));
-            }
-            let count = summary.details.entry(detail.code()).or_default();
-            *count = count.saturating_add(1);
         }
-        if let Some(reason) = reason
-            && summary.reasons.len() < MAX_REPORTED_FAILURES
-        {
-            summary
-                .reasons
-                .push(format!("{label}: {reason}{}", finished.holder.suffix()));
-        }
+        (summary.last, summary.last_is_repeat) = (Some(finished.delivery), finished.is_repeat);
     }
 }
 
 impl BulkSummary {
+    fn add_failure(&mut self, label: &str, reason: &str) {
+        self.failed = self.failed.saturating_add(1);
+        if self.reasons.len() < MAX_REPORTED_FAILURES {
+            self.reasons.push(format!("{label}: {reason}"));
+        }
+    }
+
     pub(super) fn json(&self) -> Value {
         let json = json!({
             "submitted": self.submitted.to_string(),

@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::linked::{Ledger, Ledgers};
-use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
+use quipu_client::protocol::Consistency;
 use quipu_crypto::id::Height;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Outcome;
-use quipu_ledger::system::system_namespace;
 
 use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter, BulkSummary};
 use super::send::lookup_timeout;
@@ -24,12 +23,11 @@ use crate::error::CliError;
 use crate::output::format::with_fields;
 use crate::output::json::with_detail;
 use crate::output::progress::Progress;
-use crate::output::{Output, describe, instructions};
+use crate::output::{Output, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::refusal::require_applied;
 use crate::rpc::shards::{Rings, run_with_ledgers, with_shard};
-use crate::rpc::signer::TransactionSigner;
-use crate::session::{BULK_TIMEOUT, READ_TIMEOUT, Session, unexpected_response};
+use crate::session::{BULK_TIMEOUT, READ_TIMEOUT, Session};
 
 /// Send the signed transactions in a file. Transactions that were already executed have no further effect.
 #[derive(Args, Debug)]
@@ -82,10 +80,12 @@ impl Submit {
         let source = SignedFileReader::open(&self.file, network)?.map(|transaction| transaction.map(signed_item));
         let operations = last.body().operations.as_slice();
         let before = current_executed_height(session, global.timeout).await?;
+        let timeout = global.timeout.unwrap_or(BULK_TIMEOUT);
         let mut submitter = BulkSubmitter {
             client: session.client.clone(),
-            timeout: global.timeout.unwrap_or(BULK_TIMEOUT),
-            signer: Arc::new(TransactionSigner::new(session, None)),
+            timeout,
+            writer: Arc::new(session.writer(None, timeout, output)),
+            signs_slowly: false,
             waits_for_locks: false,
             router: None,
             save: None,
@@ -93,22 +93,22 @@ impl Submit {
             progress: Progress::new(output, "submitting", count),
         };
         let (summary, result) = submitter.run(source).await;
-        let repeat = match repeated_instruction(&summary, operations).filter(|_| count == 1) {
+        let repeat = match repeated_instruction(&summary).filter(|_| count == 1) {
             Some(put) => Some(Repeat::of_put(session, put, global.timeout.unwrap_or(READ_TIMEOUT)).await),
             None => None,
         };
         let mut certification = self.wait.wait_for_all(session, global, summary.highest).await?;
         // This clears the progress bar.
         drop(submitter);
-        if let (Some(repeat), Some(refused)) = (repeat, summary.last) {
-            repeat.verify(session, &refused, &mut certification).await;
+        if let (Some(repeat), Some(refused)) = (repeat, &summary.last) {
+            repeat.verify(session, &refused.status, &mut certification).await;
             let (json, first_line, rest) = repeat.report(None);
             let text = certification.text(first_line) + &rest;
             output.done(&certification.add_to(json), text, "the instructions were made")?;
             return certification.check();
         }
-        if let (1, Some(status), Ok(())) = (count, summary.last, &result) {
-            let (detail, rule) = (summary.last_detail, summary.last_rule.as_ref());
+        if let (1, Some(last), Ok(())) = (count, &summary.last, &result) {
+            let (status, detail, rule) = (last.status, last.detail, last.rule.as_ref());
             let json = with_fields(
                 with_shard(with_detail(status_json(&status), detail, rule), shard),
                 [("already", (summary.already_executed == 1).into())],
@@ -152,10 +152,9 @@ pub(super) async fn shard_of_file(ledgers: &Ledgers, path: &Path) -> Result<Opti
 }
 
 /// The instruction whose id was already used, if the last transaction only repeated what the ledger holds.
-fn repeated_instruction<'o>(summary: &BulkSummary, operations: &'o [Operation]) -> Option<&'o Operation> {
-    let is_repeat = summary.last_is_repeat && summary.last_detail == Some(Detail::IdUsed);
-    let index = describe::failed_operation(summary.last.filter(|_| is_repeat)?.outcome)?;
-    operations.get(usize::try_from(index).ok()?)
+fn repeated_instruction(summary: &BulkSummary) -> Option<&Operation> {
+    let last = summary.last.as_ref()?;
+    (last.failed_operation()).filter(|_| summary.last_is_repeat && last.detail == Some(Detail::IdUsed))
 }
 
 fn signed_item(transaction: quipu_ledger::transaction::SignedTransaction) -> BulkItem {
@@ -168,18 +167,6 @@ fn signed_item(transaction: quipu_ledger::transaction::SignedTransaction) -> Bul
 /// The current executed height, from a linearizable read. Every transaction acknowledged so far is at or below it, and
 /// every transaction first sent later is above it.
 pub(super) async fn current_executed_height(session: &Session, timeout: Option<Duration>) -> Result<Height, CliError> {
-    // The key is arbitrary: only the height in the response is used. The system namespace is never sharded.
-    let request = RequestBody::Get {
-        namespace: system_namespace(),
-        key: vec![0],
-        at: None,
-        consistency: Consistency::Linearizable,
-    };
-    match session
-        .call(request, timeout.unwrap_or(READ_TIMEOUT.saturating_mul(3)))
-        .await?
-    {
-        ResponseBody::Value { height, .. } => Ok(height),
-        other => Err(unexpected_response(&other)),
-    }
+    let reader = session.client.reader(timeout.unwrap_or(READ_TIMEOUT.saturating_mul(3)));
+    Ok(reader.height(Consistency::Linearizable).await?)
 }

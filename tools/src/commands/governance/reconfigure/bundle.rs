@@ -22,8 +22,7 @@ use crate::output::Output;
 use crate::output::format::time_text;
 use crate::rpc::levels::read_governance;
 use crate::rpc::membership::FetchedMembership;
-use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::{FinalStatus, submit_until_final_with};
+use crate::rpc::write::final_rejection;
 use crate::rpc::{chain_time, refusal};
 use crate::session::Session;
 
@@ -178,23 +177,21 @@ async fn submit_put(
     timeout: Duration,
     is_in_force: impl AsyncFnOnce() -> Result<bool, CliError>,
 ) -> Result<Option<Height>, CliError> {
-    let mut signer = TransactionSigner::new(session, None);
-    signer.follow_time_and_lifetime(session, output).await;
-    let transaction = signer.sign(operations, Vec::new())?;
-    let failure = match submit_until_final_with(&session.client, &transaction, timeout, true).await {
-        Ok(FinalStatus::Executed(status)) => {
+    let writer = session.writer(None, timeout, output);
+    writer.refresh_expiry().await;
+    let transaction = writer.sign(operations)?;
+    let sent = session.client.submit_until_final(&transaction, true, timeout).await;
+    let failure = match sent.map_err(final_rejection) {
+        Ok(status) => {
             let detail = refusal::read_detail(&session.client, &status, timeout).await;
             match refusal::require_applied(&status, detail, None, &transaction.body().operations) {
                 Ok(()) => return Ok(Some(status.version.height.next())),
                 Err(failure) => failure,
             }
         }
-        Ok(FinalStatus::Rejected(rejection)) => CliError::from(rejection).hint(REPEAT_HINT),
-        Ok(FinalStatus::Expired) => {
-            CliError::new(ExitKind::Unavailable, "expired", "the request was not executed in time").hint(REPEAT_HINT)
-        }
-        Err(failure) if failure.exit == ExitKind::Unavailable => return Err(failure.hint(REPEAT_HINT)),
-        Err(failure) => return Err(failure),
+        Err(Ok(rejection)) => CliError::from(rejection).hint(REPEAT_HINT),
+        Err(Err(failure)) if failure.exit == ExitKind::Unavailable => return Err(failure.hint(REPEAT_HINT)),
+        Err(Err(failure)) => return Err(failure),
     };
     if is_in_force().await == Ok(true) {
         Ok(None)

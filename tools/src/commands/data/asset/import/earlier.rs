@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use quipu_client::plan::{IdScope, Kinds, namesakes, payer};
 use quipu_client::protocol::MAX_PAGE_ENTRIES;
 use quipu_client::{Assets, ReadOptions};
 use quipu_ledger::asset::{Account, AssetAction, Instruction, InstructionId};
@@ -17,8 +18,6 @@ use quipu_ledger::policy::Owner;
 
 use super::ids;
 use super::payments::PaymentRow;
-use crate::commands::data::asset::id_scope::{IdScope, payer};
-use crate::commands::data::asset::owners::{Kinds, namesakes};
 use crate::error::CliError;
 
 /// What the ledger holds about a row.
@@ -116,8 +115,8 @@ impl<'r> Matcher<'r> {
             .strip_prefix(&prefix)
             .filter(|_| !prefix.is_empty() && !self.has_derived_ids);
         let readings = match self.scope {
-            IdScope::Owner => [Some(whole), stripped],
             IdScope::Account => [stripped, Some(whole)],
+            _ => [Some(whole), stripped],
         };
         let mut keys = Vec::new();
         for written in readings.into_iter().flatten() {

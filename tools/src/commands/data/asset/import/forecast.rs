@@ -8,8 +8,8 @@ use quipu_crypto::id::Height;
 use quipu_ledger::asset::{Account, AccountStatus, Balance};
 use quipu_ledger::policy::{Detail, Name};
 
+use super::CONCURRENT_READS;
 use super::payments::PaymentRow;
-use crate::commands::data::asset::context::CONCURRENT_READS;
 
 /// An account and its asset.
 type Key<'r> = (&'r Account, &'r Name);

@@ -4,6 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use clap::Args;
 use futures_util::future::try_join_all;
+use quipu_client::plan::text::read_name;
+use quipu_client::plan::{
+    AssetContext, Draft, DraftAction, DraftPayment, IdScope, Kinds, PlanError, Prepared, adopt_used_form, namesakes,
+};
 use quipu_ledger::asset::Payment;
 use quipu_ledger::limits::MAX_MEMO_BYTES;
 use quipu_ledger::operation::Namespace;
@@ -11,12 +15,8 @@ use quipu_ledger::policy::Name;
 
 use super::amounts::{self, DecimalMark, Notation};
 use super::earlier::{self, Earlier};
-use super::ids;
-use crate::commands::data::asset::context::{AssetContext, CONCURRENT_READS};
-use crate::commands::data::asset::draft::{Draft, DraftAction, DraftPayment, read_name};
-use crate::commands::data::asset::id_scope::{IdScope, adopt_used_form};
-use crate::commands::data::asset::owners::{Kinds, namesakes};
-use crate::commands::data::asset::prepared::Prepared;
+use super::{CONCURRENT_READS, ids};
+use crate::commands::data::asset::id_scope::IdScopeArg;
 use crate::commands::data::tx::import::survey::looks_rounded;
 use crate::error::CliError;
 use crate::records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, is_padding, quoted};
@@ -58,7 +58,7 @@ pub(super) struct ColumnArgs {
     memo_column: Option<String>,
     /// Within what an id is unique. A row that was paid with the other scope is recognised.
     #[arg(long, value_enum, value_name = "SCOPE", default_value_t, conflicts_with = "batch")]
-    id_scope: IdScope,
+    id_scope: IdScopeArg,
     /// The decimal mark of the amounts. Needed for amounts such as 1,000 or 12.500, which have two readings.
     #[arg(long, value_enum, value_name = "MARK")]
     decimal_mark: Option<DecimalMark>,
@@ -159,12 +159,12 @@ impl<'a> PaymentFile<'a> {
     /// with its id, is left out.
     pub(super) async fn prepare(
         mut self,
-        context: &mut AssetContext<'_>,
+        context: &mut AssetContext,
         namespace: &Namespace,
     ) -> Result<(Vec<PaymentRow>, InputDiagnostics), CliError> {
         let (mut rows, mut index_of_id) = (Vec::<PaymentRow>::new(), BTreeMap::new());
         let ColumnArgs { batch, exact_ids, .. } = self.columns;
-        let scope = self.columns.id_scope;
+        let scope = IdScope::from(self.columns.id_scope);
         for written in std::mem::take(&mut self.rows) {
             let row = self.resolve(written, context, namespace).await?;
             if batch.is_some() {
@@ -224,16 +224,14 @@ impl<'a> PaymentFile<'a> {
     async fn resolve(
         &mut self,
         mut row: WrittenRow,
-        context: &mut AssetContext<'_>,
+        context: &mut AssetContext,
         namespace: &Namespace,
     ) -> Result<PaymentRow, CliError> {
         let (line, input) = (row.line, self.input);
-        let locate = |failure: CliError| CliError {
-            message: format!("{}: line {line}: {}", input.name().display(), failure.message),
-            hint: format!("nothing was sent; {}", failure.hint)
-                .trim_end_matches("; ")
-                .to_owned(),
-            ..failure
+        let locate = |error: PlanError| {
+            let failure = CliError::from(error).context(format_args!("{}: line {line}", input.name().display()));
+            let hint = format!("nothing was sent; {}", failure.hint);
+            failure.hint(hint.trim_end_matches("; "))
         };
         let definition = context
             .definition(namespace, &row.payment.asset)
@@ -242,13 +240,8 @@ impl<'a> PaymentFile<'a> {
         row.payment.amount = self.amount(&row, definition.decimals.places())?;
         let payer_kinds = row.payment.from.as_deref().map_or(Kinds::Stated, Kinds::of);
         let payee_kinds = Kinds::of(&row.payment.to);
-        let (namespace, id, action) = (namespace.clone(), row.id, DraftAction::Transfer(row.payment));
-        let draft = Draft {
-            namespace,
-            id,
-            id_scope: self.columns.id_scope,
-            action,
-        };
+        let mut draft = Draft::new(namespace.clone(), row.id, DraftAction::Transfer(row.payment));
+        draft.id_scope = self.columns.id_scope.into();
         let prepared = draft.prepare(context, &[]).await.map_err(locate)?;
         Ok(PaymentRow {
             line,
@@ -283,7 +276,7 @@ impl<'a> PaymentFile<'a> {
     }
 
     /// Warns about owners that may not be the intended ones, and about rows that were paid with another spelling.
-    async fn warn_about(&mut self, rows: &[PaymentRow], context: &mut AssetContext<'_>) {
+    async fn warn_about(&mut self, rows: &[PaymentRow], context: &mut AssetContext) {
         let mut departed = BTreeSet::new();
         for row in rows {
             let (line, Payment { from, to, .. }) = (row.line, &row.payment);
@@ -393,12 +386,10 @@ impl ColumnArgs {
             );
             return Err(InputError::at(row.line, text).with_hint("put amounts in double quotes, or name that column"));
         }
-        Ok(DraftPayment {
-            to: required(&self.to_column, None, "to")?,
-            from: Some(required(&self.from_column, self.from.as_deref(), "from")?),
-            asset: name(row, &required(asset_column, self.asset.as_deref(), "asset")?)?,
-            amount,
-        })
+        let to = required(&self.to_column, None, "to")?;
+        let from = required(&self.from_column, self.from.as_deref(), "from")?;
+        let asset = name(row, &required(asset_column, self.asset.as_deref(), "asset")?)?;
+        Ok(DraftPayment::new(asset, Some(from), to, amount))
     }
 }
 

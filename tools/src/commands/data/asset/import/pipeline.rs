@@ -5,33 +5,31 @@
 //! waits until nothing is in flight for its payer, and later payments of or to that account wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use quipu_client::Assets;
+use futures_util::future::try_join_all;
+use quipu_client::plan::{AssetContext, Refusal};
 use quipu_client::protocol::TransactionStatus;
+use quipu_client::{Assets, Delivery, Draft};
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{Account, Amount, Balance};
 use quipu_ledger::policy::{Detail, Name};
 use quipu_ledger::result::Outcome;
 use tokio::task::JoinSet;
 
+use super::CONCURRENT_READS;
 use super::earlier::Earlier;
 use super::forecast::Forecast;
 use super::payments::PaymentRow;
-use crate::commands::data::asset::context::{AssetContext, CONCURRENT_READS};
-use crate::commands::data::asset::explain::Refusal;
+use crate::commands::data::asset::explain::refusal_error;
+use crate::commands::data::tx::delivery::{Undelivered, send_record};
 use crate::commands::data::tx::wait::keep_highest;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::records::quoted;
-use crate::rpc::declared_reads::DeclaredReads;
-use crate::rpc::locks::submit_past_locks;
-use crate::rpc::refusal::{read_rule, reason_text};
+use crate::rpc::refusal::reason_text;
 use crate::rpc::rule_forecast::{FORECAST_BATCH, RuleForecast};
-use crate::rpc::signer::TransactionSigner;
-use crate::rpc::submit::FinalStatus;
-use crate::session::BULK_TIMEOUT;
+use crate::session::{BULK_TIMEOUT, Session};
 
 /// Maximum number of payments that await a response.
 const MAX_IN_FLIGHT: usize = 512;
@@ -50,7 +48,8 @@ pub(super) struct ImportSummary {
 }
 
 pub(super) struct Importer<'s> {
-    context: AssetContext<'s>,
+    session: &'s Session,
+    context: AssetContext,
     assets: Assets,
     output: Output,
     pub(super) summary: ImportSummary,
@@ -70,12 +69,10 @@ struct Funds {
 #[derive(Default)]
 struct Accounts<'r>(BTreeMap<(&'r Name, &'r Account), Funds>);
 
-/// A row's index, and the final status of its transaction with the cause of a refusal.
-type Response = (usize, Result<(FinalStatus, Option<Detail>), CliError>);
-
 impl<'s> Importer<'s> {
-    pub(super) fn new(context: AssetContext<'s>, assets: Assets, output: Output) -> Self {
+    pub(super) fn new(session: &'s Session, context: AssetContext, assets: Assets, output: Output) -> Self {
         Self {
+            session,
             context,
             assets,
             output,
@@ -95,12 +92,9 @@ impl<'s> Importer<'s> {
             }
         }
         for rows in unknown.chunks(CONCURRENT_READS) {
-            let reads = Vec::from_iter(rows.iter().map(|row| {
-                let (assets, id) = (self.assets.clone(), row.prepared.id.clone());
-                tokio::spawn(async move { assets.instruction(&id).await })
-            }));
-            for (row, read) in rows.iter().zip(reads) {
-                match read.await.map_err(task_error)?? {
+            let stored = try_join_all(rows.iter().map(|row| self.assets.instruction(&row.prepared.id))).await?;
+            for (row, stored) in rows.iter().zip(stored) {
+                match stored {
                     None => unpaid.push(*row),
                     Some(stored) if row.prepared.is_repeat_of(&stored.value) => increment(&mut self.summary.already),
                     Some(stored) => self.explain(row, Detail::IdUsed, stored.height, None).await,
@@ -121,8 +115,7 @@ impl<'s> Importer<'s> {
             self.context.show_owner(&id.owner),
             quoted(id.id.as_str())
         );
-        let refusal = (row.prepared.id.id.clone(), CliError::refused(Detail::IdUsed, text));
-        self.summary.refused.insert(row.line, refusal);
+        self.summary.refuse(row, CliError::refused(Detail::IdUsed, text));
     }
 
     /// Returns the rows that would be paid if nothing else happened meanwhile, and counts the others as refused.
@@ -137,17 +130,13 @@ impl<'s> Importer<'s> {
             if !may_write {
                 let text = format!("the sender may not write to namespace '{namespace}'");
                 let refusal = CliError::new(ExitKind::Rejected, "not_permitted", text);
-                self.summary
-                    .refused
-                    .insert(row.line, (row.prepared.id.id.clone(), refusal));
+                self.summary.refuse(row, refusal);
             } else if !self.context.acts_for(&row.prepared.id.owner) {
                 self.explain(row, Detail::NotOwner, forecast.height, None).await;
             } else if let Err((detail, balance)) = forecast.pay(row, !refusals.contains_key(&row.line)) {
                 self.explain(row, detail, forecast.height, balance).await;
             } else if let Some(refusal) = refusals.remove(&row.line) {
-                self.summary
-                    .refused
-                    .insert(row.line, (row.prepared.id.id.clone(), refusal));
+                self.summary.refuse(row, refusal);
             } else {
                 payable.push(row);
             }
@@ -157,7 +146,7 @@ impl<'s> Importer<'s> {
 
     /// The rows that the namespace's rules would refuse, by line.
     async fn rule_refusals(&self, rows: &[&PaymentRow]) -> Result<BTreeMap<u64, CliError>, CliError> {
-        let (client, timeout, mut refusals) = (&self.context.session.client, self.context.timeout, BTreeMap::new());
+        let (client, timeout, mut refusals) = (&self.session.client, self.context.timeout, BTreeMap::new());
         if client.rules(self.assets.namespace(), None, timeout).await?.0.is_empty() {
             return Ok(refusals);
         }
@@ -176,40 +165,33 @@ impl<'s> Importer<'s> {
 
     /// Sends the rows. A refusal does not stop the import, but an unknown outcome does.
     pub(super) async fn pay(&mut self, rows: &[&PaymentRow]) -> Result<(), CliError> {
-        let session = self.context.session;
-        let mut signer = TransactionSigner::new(session, None);
-        signer.follow_time_and_lifetime(session, self.output).await;
-        let signer = Arc::new(signer);
+        let (session, timeout) = (self.session, self.session.timeout.unwrap_or(BULK_TIMEOUT));
+        let writer = session.writer(None, timeout, self.output);
+        writer.refresh_expiry().await;
         let mut accounts = self.read_funds(rows).await?;
         let progress = Progress::new(self.output, "paying", rows.len() as u64);
-        let (mut waiting, mut in_flight) = (rows.iter().enumerate().peekable(), JoinSet::<Response>::new());
+        let (mut waiting, mut in_flight) = (rows.iter().enumerate().peekable(), JoinSet::new());
         let mut result = Ok(());
         loop {
             while result.is_ok()
                 && in_flight.len() < MAX_IN_FLIGHT
                 && let Some((index, row)) = waiting.next_if(|(_, row)| accounts.try_start(row))
             {
-                let (operations, memo, sender) = (row.prepared.operations()?, row.memo.clone(), session.key.public());
-                let (client, timeout) = (session.client.clone(), session.timeout.unwrap_or(BULK_TIMEOUT));
-                let signer = Arc::clone(&signer);
+                let (operations, writer) = (row.prepared.operations()?, writer.with_memo(row.memo.clone()));
+                let (client, sender) = (session.client.clone(), session.key.public());
+                // An id pays once, so a repeated import need not sign the same transactions.
                 let response = async move {
                     let reads = client.declare_reads(sender, &operations, timeout).await?;
-                    // An id pays once, so a repeated import need not sign the same transactions.
-                    let declared = DeclaredReads::after(&operations);
-                    let transaction = signer
-                        .in_turn(|| signer.sign([operations, reads].concat(), memo))
-                        .await?;
-                    let signer = Some((&*signer, declared));
-                    submit_past_locks(&client, &transaction, signer, timeout, true, async |_| Ok(())).await
+                    send_record(&writer, Draft::declared(operations, reads)).await
                 };
                 in_flight.spawn(async move { (index, response.await) });
             }
             let Some(joined) = in_flight.join_next().await else {
                 return result;
             };
-            let (index, response) = joined.map_err(task_error)?;
+            let (index, response) = joined.map_err(|error| CliError::general("internal", error))?;
             let Some(row) = rows.get(index) else { continue };
-            match async { self.record(row, response?).await }.await {
+            match self.record(row, response).await {
                 Ok(outcome) => accounts.finish(row, outcome),
                 Err(failure) => {
                     increment(&mut self.summary.unresolved);
@@ -227,16 +209,11 @@ impl<'s> Importer<'s> {
         );
         let mut accounts = Accounts::default();
         for payers in Vec::from_iter(payers).chunks(CONCURRENT_READS) {
-            let reads = Vec::from_iter(payers.iter().map(|&(asset, account)| {
-                let (assets, asset, account) = (self.assets.clone(), asset.clone(), account.clone());
-                tokio::spawn(async move { assets.balance(&account, &asset, None).await })
-            }));
-            for (payer, read) in payers.iter().zip(reads) {
-                let balance = read
-                    .await
-                    .map_err(task_error)??
-                    .map(|found| found.value)
-                    .unwrap_or_default();
+            let reads = payers
+                .iter()
+                .map(|&(asset, account)| self.assets.balance(account, asset, None));
+            for (payer, found) in payers.iter().zip(try_join_all(reads).await?) {
+                let balance = found.map(|found| found.value).unwrap_or_default();
                 let credit = balance.credit_limit.map_or(0, Amount::units);
                 accounts.0.entry(*payer).or_default().certain = balance.available.saturating_add(credit);
             }
@@ -247,54 +224,50 @@ impl<'s> Importer<'s> {
     async fn record(
         &mut self,
         row: &PaymentRow,
-        response: (FinalStatus, Option<Detail>),
+        response: Result<Delivery, Undelivered>,
     ) -> Result<RowOutcome, CliError> {
-        let (status, detail) = response;
-        let refusal = match status {
-            FinalStatus::Executed(status) => {
-                keep_highest(&mut self.summary.highest, status);
-                let Outcome::Failed(reason) = status.outcome else {
-                    increment(&mut self.summary.paid);
-                    return Ok(RowOutcome::Paid);
-                };
-                // A payment of an interrupted import may have been executed after the ids were checked.
-                let stored = self.assets.instruction(&row.prepared.id).await?;
-                if stored.is_some_and(|stored| row.prepared.is_repeat_of(&stored.value)) {
-                    increment(&mut self.summary.already);
-                    return Ok(RowOutcome::PaidEarlier);
-                }
-                let (client, operations) = (&self.context.session.client, row.prepared.operations()?);
-                let rule = read_rule(client, &status, detail, &operations, self.context.timeout).await;
-                if let (Some(detail), None) = (detail, &rule) {
-                    self.explain(row, detail, status.version.height, None).await;
-                    return Ok(RowOutcome::Refused);
-                }
-                let text = reason_text(reason, detail, rule.as_ref(), &operations);
-                CliError::new(ExitKind::Rejected, reason.code(), text)
-                    .detail(detail)
-                    .rule(rule.as_ref())
+        let Delivery {
+            status, detail, rule, ..
+        } = match response {
+            Ok(delivery) => delivery,
+            Err(Undelivered::Rejected(rejection)) => {
+                self.summary.refuse(row, rejection.into());
+                return Ok(RowOutcome::Refused);
             }
-            FinalStatus::Rejected(rejection) => rejection.into(),
-            FinalStatus::Expired => CliError::new(ExitKind::Rejected, "expired", "it expired before it was executed"),
+            Err(Undelivered::Unresolved(failure)) => return Err(failure),
         };
-        self.summary
-            .refused
-            .insert(row.line, (row.prepared.id.id.clone(), refusal));
+        keep_highest(&mut self.summary.highest, status);
+        let Outcome::Failed(reason) = status.outcome else {
+            increment(&mut self.summary.paid);
+            return Ok(RowOutcome::Paid);
+        };
+        // A payment of an interrupted import may have been executed after the ids were checked.
+        let stored = self.assets.instruction(&row.prepared.id).await?;
+        if stored.is_some_and(|stored| row.prepared.is_repeat_of(&stored.value)) {
+            increment(&mut self.summary.already);
+            return Ok(RowOutcome::PaidEarlier);
+        }
+        if let (Some(detail), None) = (detail, &rule) {
+            self.explain(row, detail, status.version.height, None).await;
+        } else {
+            let text = reason_text(reason, detail, rule.as_ref(), &row.prepared.operations()?);
+            let refusal = CliError::new(ExitKind::Rejected, reason.code(), text);
+            self.summary.refuse(row, refusal.detail(detail).rule(rule.as_ref()));
+        }
         Ok(RowOutcome::Refused)
     }
 
     async fn explain(&mut self, row: &PaymentRow, detail: Detail, height: Height, forecast: Option<Balance>) {
-        let refusal = Refusal {
-            refused: &row.prepared,
-            detail,
-            height,
-            forecast,
-            earlier: &[],
-        };
-        let refusal = refusal.explain(&mut self.context).await;
-        self.summary
-            .refused
-            .insert(row.line, (row.prepared.id.id.clone(), refusal));
+        let mut refusal = Refusal::new(&row.prepared, detail, height, &[]);
+        refusal.forecast = forecast;
+        let refusal = refusal_error(&self.session.client, &mut self.context, refusal).await;
+        self.summary.refuse(row, refusal);
+    }
+}
+
+impl ImportSummary {
+    fn refuse(&mut self, row: &PaymentRow, cause: CliError) {
+        self.refused.insert(row.line, (row.prepared.id.id.clone(), cause));
     }
 }
 
@@ -352,8 +325,4 @@ impl<'r> Accounts<'r> {
 
 const fn increment(counter: &mut usize) {
     *counter = counter.saturating_add(1);
-}
-
-fn task_error(error: tokio::task::JoinError) -> CliError {
-    CliError::general("internal", error)
 }

@@ -9,10 +9,13 @@ use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Owner;
 use tokio::runtime::Handle;
 
+use crate::commands::data::tx::delivery::split_record;
 use crate::commands::data::tx::pipeline::{BulkItem, BulkPayload};
 use crate::error::CliError;
-use crate::rpc::claims::{CONCURRENT_READS, have_owners, owners_of};
-use crate::rpc::declared_reads::split_record;
+use crate::rpc::claims::owners_of;
+
+/// The number of records whose owners are read together.
+const BATCH_SIZE: usize = 128;
 
 /// Passes on single puts, with a claim before the first put of each key that has no owner. It waits for the network, so
 /// it must be iterated on a blocking thread of the runtime.
@@ -44,7 +47,7 @@ impl<I: Iterator<Item = Result<BulkItem, CliError>>> Claiming<I> {
 
     /// Takes the next records from the source, and reads the owners of their keys together.
     fn next_batch(&mut self) -> Result<VecDeque<Result<BulkItem, CliError>>, CliError> {
-        let mut batch = VecDeque::from_iter(self.source.by_ref().take(CONCURRENT_READS));
+        let mut batch = VecDeque::from_iter(self.source.by_ref().take(BATCH_SIZE));
         let mut first_puts = Vec::new();
         for item in batch.iter_mut().flatten() {
             let (operations, _) = split_record(item.content.operations());
@@ -57,7 +60,7 @@ impl<I: Iterator<Item = Result<BulkItem, CliError>>> Claiming<I> {
             }
         }
         let keys = Vec::from_iter(first_puts.iter().map(|(key, _)| key.as_slice()));
-        let is_owned = Handle::current().block_on(have_owners(&self.client, &self.namespace, &keys, self.timeout))?;
+        let is_owned = Handle::current().block_on(self.client.have_owners(&self.namespace, &keys, self.timeout))?;
         let owners = owners_of(&self.namespace)?;
         for ((key, operations), _) in first_puts.into_iter().zip(is_owned).filter(|(_, is_owned)| !is_owned) {
             operations.splice(..0, self.owner.claim(&owners, &key));

@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quipu_client::linked::{Backoff, Ledger, Ledgers, LinkedError, Shards, Written};
-use quipu_client::protocol::{Consistency, RequestBody, ResponseBody, TransactionStatus};
+use quipu_client::linked::{Ledger, Ledgers, LinkedError, Shards, Written};
+use quipu_client::protocol::{Consistency, TransactionStatus};
+use quipu_client::{Claimed, Ending};
 use quipu_crypto::id::TransactionId;
 use quipu_ledger::intent::{Decision, IntentId};
 use quipu_ledger::operation::Operation;
@@ -14,15 +15,14 @@ use quipu_ledger::result::Outcome;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::{Executed, SendArgs, lookup_timeout};
-use crate::args::GlobalArgs;
+use super::{Executed, Sender, lookup_timeout};
 use crate::commands::data::tx::status_text;
 use crate::commands::data::tx::wait::CertificationStatus;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::rpc::block::status_json;
-use crate::rpc::claims::{ClaimArgs, Claimed};
+use crate::rpc::claims::ClaimArgs;
 use crate::rpc::locks::LockHolder;
 use crate::rpc::refusal::linked_hint;
 use crate::rpc::shards::{find_shards, run_with_ledgers};
@@ -45,91 +45,78 @@ struct Spanning {
     certification: CertificationStatus,
 }
 
-impl SendArgs {
+/// The causes with which a ledger refuses a key of a sharded namespace that was not routed to it.
+const UNROUTED: &[Detail] = &[Detail::NotRouted, Detail::WrongShard];
+
+impl Sender<'_> {
     /// Sends `operations`, and reports the outcome.
     pub(super) fn route(
         &self,
         session: &Session,
-        global: &GlobalArgs,
-        output: Output,
         operations: &[Operation],
         claims: Option<&ClaimArgs>,
     ) -> Result<(), CliError> {
-        let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
-        let sent = run_with_ledgers(session, global, timeout, async |ledgers| {
+        let (timeout, writer) = (
+            self.global.timeout.unwrap_or(SUBMIT_TIMEOUT),
+            self.writer(session, claims),
+        );
+        let sent = run_with_ledgers(session, self.global, timeout, async |ledgers| {
             let (shards, draft) = tokio::join!(
                 shards_of(ledgers, operations, Consistency::Local, lookup_timeout(timeout)),
-                self.draft(session, global, output, operations, claims)
+                writer.draft(operations)
             );
             let draft = draft?;
             if let Some(shards) = shards? {
-                return self.send_to_shards(&shards, global, output, draft.claimed).await;
+                return self.send_to_shards(&shards, draft.claimed()).await;
             }
-            let mut executed = self.execute_draft(session, global, output, draft, claims).await?;
+            let sent = writer.send(draft.proving(UNROUTED)).await.map_err(CliError::from);
             // The first lookup has failed, or its node was behind.
-            if matches!(executed.detail, Some(Detail::NotRouted | Detail::WrongShard))
+            if let Ok(delivery) = &sent
+                && delivery.ending == Ending::Proven
                 && let Some(shards) = shards_of(ledgers, operations, Consistency::Linearizable, timeout).await?
-                && executed.is_proven_failure(session, timeout).await
             {
-                self.remove_saved()?;
-                return self.send_to_shards(&shards, global, output, executed.claimed).await;
+                return self.send_to_shards(&shards, delivery.claimed()).await;
             }
-            Ok(Sent::Transaction(executed))
+            Ok(Sent::Transaction(self.confirm(session, sent).await?))
         })?;
         match sent {
-            Sent::Transaction(executed) => executed.report(output),
-            Sent::Spanning(spanning) => spanning.report(output),
+            Sent::Transaction(executed) => executed.report(self.output),
+            Sent::Spanning(spanning) => spanning.report(self.output),
         }
     }
 
-    async fn send_to_shards(
-        &self,
-        shards: &Shards,
-        global: &GlobalArgs,
-        output: Output,
-        claimed: Claimed,
-    ) -> Result<Sent, CliError> {
-        shards.refresh().await;
-        let mut backoff = Backoff::new(shards.ledgers().first().timeout);
-        loop {
-            let groups = shards.split(&claimed.operations)?;
-            let [(network, stored)] = groups.as_slice() else {
-                let spanning = self.apply_on_shards(shards, global, &claimed.operations).await?;
-                return Ok(Sent::Spanning(spanning));
-            };
-            let ledger = shards.ledger(*network).await?;
-            let session = Session::of_ledger(&ledger, global);
-            let executed = self.execute(&session, global, output, stored, None).await;
-            let mut executed = executed.map_err(|failure| CliError {
+    async fn send_to_shards(&self, shards: &Shards, claimed: Claimed) -> Result<Sent, CliError> {
+        let send = |network, stored: Vec<Operation>| async move {
+            let ledger = shards.ledger(network).await?;
+            let writer = self.writer(&Session::of_ledger(&ledger, self.global), None);
+            let sent = writer.send(writer.draft(&stored).await?.proving(Shards::MOVED)).await;
+            self.explain(sent.map_err(CliError::from)).map_err(|failure| CliError {
                 message: format!("on {}: {}", ledger.name, failure.message),
                 ..failure
-            })?;
-            if executed.detail != Some(Detail::WrongShard)
-                || !executed.is_proven_failure(&session, ledger.timeout).await
-            {
-                executed.certification.require_link(shards, &ledger).await;
-                return Ok(Sent::Transaction(Executed {
-                    claimed,
-                    shard: Some(ledger.name),
-                    ..executed
-                }));
-            }
-            self.remove_saved()?;
-            shards.correct(&mut backoff).await?;
-        }
+            })
+        };
+        let Some(delivery) = shards.deliver(&claimed.operations, send).await? else {
+            return Ok(Sent::Spanning(self.apply_on_shards(shards, &claimed.operations).await?));
+        };
+        let ledger = shards.ledger(delivery.transaction.body().network).await?;
+        let mut executed = self
+            .confirm(&Session::of_ledger(&ledger, self.global), Ok(delivery))
+            .await?;
+        executed.certification.require_link(shards, &ledger).await;
+        Ok(Sent::Transaction(Executed {
+            claimed,
+            shard: Some(ledger.name),
+            ..executed
+        }))
     }
 
     /// Applies operations that span several shards.
-    async fn apply_on_shards(
-        &self,
-        shards: &Shards,
-        global: &GlobalArgs,
-        operations: &[Operation],
-    ) -> Result<Spanning, CliError> {
+    async fn apply_on_shards(&self, shards: &Shards, operations: &[Operation]) -> Result<Spanning, CliError> {
+        let Self { args, global, .. } = self;
         let unusable = [
-            ("--memo", !self.memo.is_empty()),
-            ("--save", self.save.is_some()),
-            ("--expires-in", self.expires_in.is_some()),
+            ("--memo", !args.memo.is_empty()),
+            ("--save", args.save.is_some()),
+            ("--expires-in", args.expires_in.is_some()),
         ];
         if let Some((option, _)) = unusable.iter().find(|(_, is_given)| *is_given) {
             let text = format!("{option} cannot be used here: the keys are on several shards, so they need an intent");
@@ -155,8 +142,8 @@ impl SendArgs {
         let status = read_status(&ledger, id).await;
         let session = Session::of_ledger(&ledger, global);
         let mut certification = match status {
-            Some(_) => self.wait.wait_for_all(&session, global, status).await?,
-            None if self.wait.is_certified() => CertificationStatus::TimedOut(None),
+            Some(_) => args.wait.wait_for_all(&session, global, status).await?,
+            None if args.wait.is_certified() => CertificationStatus::TimedOut(None),
             None => CertificationStatus::NotRequested,
         };
         // A node has named the deciding transaction, so its receipt alone does not prove the decision.
@@ -202,12 +189,8 @@ pub(crate) async fn shards_of(
 }
 
 async fn read_status(ledger: &Ledger, id: Option<TransactionId>) -> Option<TransactionStatus> {
-    let (id, expires_at) = (id?, None);
-    let request = RequestBody::Lookup { id, expires_at };
-    match ledger.client.call(request, ledger.timeout).await {
-        Ok(ResponseBody::Executed(status)) if status.id == id && status.outcome == Outcome::Applied => Some(status),
-        _ => None,
-    }
+    let status = ledger.reader().lookup(id?, None).await.ok()?.executed();
+    status.filter(|status| status.outcome == Outcome::Applied)
 }
 
 /// The error for operations that span shards. A refusal has the code that it would have on one ledger.
@@ -221,7 +204,7 @@ async fn explain(shards: &Shards, operations: &[Operation], error: LinkedError) 
             && holder.0.is_none()
             && let Ok(ledger) = shards.ledgers().get(network).await
         {
-            holder = LockHolder::of_operations(&ledger.client, &stored, ledger.timeout).await;
+            holder = LockHolder(ledger.reader().blocking_intent(&stored).await);
         }
     }
     let failure = CliError::refused(detail, format!("{error}{}", holder.suffix())).hint(linked_hint(detail));
