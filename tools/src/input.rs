@@ -9,6 +9,16 @@ pub(crate) use quipu_client::plan::text::decode;
 use quipu_ledger::display::escape_inline;
 
 use crate::error::CliError;
+use crate::records::{FileError, InputError};
+
+impl From<FileError> for CliError {
+    fn from(error: FileError) -> Self {
+        match &error.problem {
+            InputError::Io(cause) => Self::file(&error.name, "read", cause),
+            InputError::Content { .. } => Self::usage(&error).hint(error.hint()),
+        }
+    }
+}
 
 /// The input as messages name it, with control characters escaped.
 pub(crate) fn name(path: &Path) -> String {

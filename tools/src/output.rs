@@ -23,6 +23,7 @@ use clap::ValueEnum;
 use serde_json::{Value, json};
 
 use crate::error::{CliError, ExitKind};
+use crate::records::InputDiagnostics;
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -54,6 +55,16 @@ impl Output {
 
     pub(crate) fn is_json(self) -> bool {
         self.format == OutputFormat::Json
+    }
+
+    /// Writes the notes and warnings about an input, like [`Self::note`].
+    pub(crate) fn findings(self, findings: &InputDiagnostics) {
+        for note in findings.notes() {
+            self.note(format_args!("note: {note}"));
+        }
+        for warning in findings.warnings() {
+            self.note(format_args!("warning: {warning}"));
+        }
     }
 
     /// Whether to draw progress bars: the format is text and standard error is a terminal.

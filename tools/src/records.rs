@@ -23,7 +23,7 @@ mod unpack;
 
 use serde_json::{Value, json};
 
-pub(crate) use self::findings::{InputDiagnostics, InputError, quoted};
+pub(crate) use self::findings::{FileError, InputDiagnostics, InputError, quoted};
 pub(crate) use self::input::RecordInput;
 use self::json::JsonRecords;
 use self::lines::Lines;
@@ -32,7 +32,6 @@ pub(crate) use self::options::RecordFileArgs;
 use self::options::RecordFormat;
 pub(crate) use self::row::Row;
 use self::table::CsvRecords;
-use crate::error::CliError;
 
 /// Maximum length of a line or record, in bytes of UTF-8. It is above the transaction size limit, because `--value` can
 /// select one small field of a large record.
@@ -75,8 +74,8 @@ struct DetectedFormat {
 
 impl Rows {
     /// Starts at the beginning of `input`. `key` is a field that every row has: it identifies the header of a CSV file.
-    pub(crate) fn open(input: &RecordInput, options: &RecordFileArgs, key: &str) -> Result<Self, CliError> {
-        Self::detect(input, options, key).map_err(|error| input.to_cli_error(error))
+    pub(crate) fn open(input: &RecordInput, options: &RecordFileArgs, key: &str) -> Result<Self, FileError> {
+        Self::detect(input, options, key).map_err(|error| input.error(error))
     }
 
     fn detect(input: &RecordInput, options: &RecordFileArgs, key: &str) -> Result<Self, InputError> {
@@ -139,7 +138,7 @@ impl Rows {
 }
 
 impl Iterator for Rows {
-    type Item = Result<Row, CliError>;
+    type Item = Result<Row, FileError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.failed {
@@ -150,6 +149,6 @@ impl Iterator for Rows {
             RowSource::Objects(objects) => objects.next(),
         };
         self.failed = row.is_err();
-        row.map_err(|error| self.input.to_cli_error(error)).transpose()
+        row.map_err(|error| self.input.error(error)).transpose()
     }
 }

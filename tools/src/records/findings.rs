@@ -2,23 +2,54 @@
 
 use std::fmt::Display;
 use std::io;
+use std::path::{Path, PathBuf};
 
 pub(crate) use quipu_ledger::display::quoted;
 
-use crate::output::Output;
-
-/// Why an input is rejected. `RecordInput::to_cli_error` adds the file's name.
+/// Why an input is rejected. [`RecordInput::error`](crate::RecordInput::error) adds the file's name.
 #[derive(Debug)]
 pub(crate) enum InputError {
     /// The operating system could not read it.
     Io(io::Error),
     /// Its content is wrong or ambiguous.
     Content {
+        /// The line, from 1, unless the error concerns the whole input.
         line: Option<u64>,
         /// The rest of a sentence that begins with the line, or with the file's name.
         text: String,
+        /// What the user can do about it.
         advice: String,
     },
+}
+
+/// An [`InputError`], and the input that it is in.
+#[derive(Debug)]
+pub(crate) struct FileError {
+    /// The path, or "standard input".
+    pub(crate) name: PathBuf,
+    /// What is wrong.
+    pub(crate) problem: InputError,
+}
+
+impl FileError {
+    pub(super) fn new(name: &Path, problem: InputError) -> Self {
+        let name = name.to_owned();
+        Self { name, problem }
+    }
+
+    /// What the user can do about it. It is empty if the input could not be read.
+    pub(crate) fn hint(&self) -> String {
+        match &self.problem {
+            InputError::Io(_) => String::new(),
+            InputError::Content { advice, .. } => format!("nothing was sent; {advice}"),
+        }
+    }
+}
+
+impl Display for FileError {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "{}: {}", self.name.display(), self.problem)
+    }
 }
 
 impl InputError {
@@ -105,10 +136,12 @@ struct RepeatedWarning {
 }
 
 impl InputDiagnostics {
+    /// Adds a note.
     pub(crate) fn note(&mut self, text: impl Display) {
         self.notes.push(text.to_string());
     }
 
+    /// Adds a warning.
     pub(crate) fn warn(&mut self, text: impl Display) {
         self.warnings.push(text.to_string());
     }
@@ -125,10 +158,12 @@ impl InputDiagnostics {
         }
     }
 
+    /// The notes, in the order in which they were added.
     pub(crate) fn notes(&self) -> &[String] {
         &self.notes
     }
 
+    /// The warnings, with those about lines last.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let repeated = self
             .repeated
@@ -138,15 +173,5 @@ impl InputDiagnostics {
                 more => format!("line {first_line} (and {more} more) {text}"),
             });
         self.warnings.iter().cloned().chain(repeated).collect()
-    }
-
-    /// Writes everything to standard error, unless the output is JSON.
-    pub(crate) fn show(&self, output: Output) {
-        for note in &self.notes {
-            output.note(format_args!("note: {note}"));
-        }
-        for warning in self.warnings() {
-            output.note(format_args!("warning: {warning}"));
-        }
     }
 }

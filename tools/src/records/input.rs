@@ -11,8 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{InputError, MAX_PIPE_BYTES};
-use crate::error::CliError;
+use super::{FileError, InputError, MAX_PIPE_BYTES};
 
 /// An opened input. Clones share it.
 #[derive(Clone)]
@@ -40,11 +39,11 @@ struct Pipe {
 
 impl RecordInput {
     /// Opens `path`, or standard input if it is `-`.
-    pub(crate) fn open(path: &Path) -> Result<Self, CliError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, FileError> {
         if path == Path::new("-") {
             return Self::from_pipe(Path::new("standard input"), Box::new(io::stdin()), MAX_PIPE_BYTES);
         }
-        let read_error = |error| CliError::file(path, "read", &error);
+        let read_error = |error| FileError::new(path, InputError::Io(error));
         let file = File::open(path).map_err(read_error)?;
         let metadata = file.metadata().map_err(read_error)?;
         if !metadata.is_file() {
@@ -57,7 +56,7 @@ impl RecordInput {
         })))
     }
 
-    pub(super) fn from_pipe(name: &Path, source: Box<dyn Read + Send>, limit: u64) -> Result<Self, CliError> {
+    pub(super) fn from_pipe(name: &Path, source: Box<dyn Read + Send>, limit: u64) -> Result<Self, FileError> {
         let pipe = Pipe {
             source: Some(source),
             copied: 0,
@@ -65,7 +64,7 @@ impl RecordInput {
         };
         Ok(Self(Arc::new(InputState {
             name: name.to_owned(),
-            file: tempfile::tempfile().map_err(|error| CliError::file(name, "read", &copy_failed(&error)))?,
+            file: tempfile::tempfile().map_err(|error| FileError::new(name, InputError::Io(copy_failed(&error))))?,
             kind: InputKind::Pipe(Mutex::new(pipe)),
         })))
     }
@@ -75,30 +74,21 @@ impl RecordInput {
         &self.0.name
     }
 
-    /// Converts an error in this input into a command-line error that names the file.
-    pub(crate) fn to_cli_error(&self, problem: InputError) -> CliError {
-        match problem {
-            InputError::Io(error) => CliError::file(self.name(), "read", &error),
-            InputError::Content { ref advice, .. } => CliError::usage(format!("{}: {problem}", self.name().display()))
-                .hint(format_args!("nothing was sent; {advice}")),
-        }
+    /// Adds the name of this input to an error in it.
+    pub(crate) fn error(&self, problem: InputError) -> FileError {
+        FileError::new(self.name(), problem)
     }
 
     /// Fails if the file was written to since it was opened, for example by an export that is still running.
-    pub(crate) fn check_unchanged(&self) -> Result<(), CliError> {
+    pub(crate) fn check_unchanged(&self) -> Result<(), FileError> {
         let InputKind::File(before) = &self.0.kind else {
             return Ok(());
         };
-        let now = self
-            .0
-            .file
-            .metadata()
-            .map_err(|error| self.to_cli_error(error.into()))?;
+        let now = self.0.file.metadata().map_err(|error| self.error(error.into()))?;
         if (now.len(), now.modified().ok()) == (before.len(), before.modified().ok()) {
             return Ok(());
         }
-        Err(self
-            .to_cli_error(InputError::whole("changed while it was checked").with_hint("try again when it is complete")))
+        Err(self.error(InputError::whole("changed while it was checked").with_hint("try again when it is complete")))
     }
 
     pub(super) fn is_named_csv(&self) -> bool {

@@ -9,11 +9,11 @@ use clap::Parser;
 use flate2::write::GzEncoder;
 use proptest::prelude::*;
 use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_TRANSACTION_BYTES};
+use quipu_ledger::operation::Namespace;
 
 use super::*;
 use crate::commands::data::tx::import::entries::ImportEntries;
 use crate::commands::data::tx::import::survey::ImportReport;
-use crate::output::format::read_namespace;
 
 const CLEAN: &str = "id,city\nK1,Köln\nK2,Oslo\n";
 const RECORDS: &str = r#"K1={"id":"K1","city":"Köln"} K2={"id":"K2","city":"Oslo"}"#;
@@ -39,9 +39,9 @@ fn pipe(source: impl Read + Send + 'static, limit: u64) -> RecordInput {
 fn read_input(input: &RecordInput, options: &str) -> Result<Outcome, String> {
     let arguments = Arguments::parse_from(["test"].into_iter().chain(options.split_whitespace()));
     let open = || ImportEntries::open(input, &arguments.read, "id", arguments.value.as_deref());
-    let survey = open().and_then(|entries| ImportReport::run(input, entries, &read_namespace("default").unwrap()));
+    let survey = open().and_then(|entries| ImportReport::run(input, entries, &Namespace::new("default").unwrap()));
     let findings = survey
-        .map_err(|failure| format!("{}; {}", failure.message, failure.hint))?
+        .map_err(|failure| format!("{failure}; {}", failure.hint()))?
         .findings;
     let text = |bytes| String::from_utf8(bytes).unwrap();
     let entries = open().unwrap().map(Result::unwrap);
@@ -431,7 +431,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(quipu_testkit::by_tier(128, 4096)))]
 
     #[test]
-    fn what_a_csv_writer_wrote_is_read_back(
+    fn the_output_of_a_csv_writer_is_read_back(
         rows in prop::collection::vec(["[ab,;|\t\" \r\né😀]{0,6}"; 2], 1..6),
         delimiter in prop::sample::select(b",;\t|".to_vec()),
         encoding in 0..5_usize,

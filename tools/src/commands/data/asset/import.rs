@@ -72,7 +72,7 @@ impl Import {
             let spinner = Progress::spinner(output, "checking");
             let (rows, findings) = file.prepare(&mut context, &self.namespace).await?;
             drop(spinner);
-            findings.show(output);
+            output.findings(&findings);
             let mut importer = Importer::new(&session, context, assets, output);
             let unpaid = importer.skip_used_ids(&rows).await?;
             let about = [

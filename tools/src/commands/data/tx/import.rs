@@ -8,6 +8,7 @@ mod claiming;
 mod declaring;
 mod dry_run;
 pub(crate) mod entries;
+mod report;
 pub(crate) mod survey;
 
 use std::path::PathBuf;
@@ -40,7 +41,7 @@ use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};
 use crate::output::progress::Progress;
 use crate::records::{RecordFileArgs, RecordInput};
-use crate::rpc::claims::ClaimArgs;
+use crate::rpc::claims::{ClaimArgs, owners_of};
 use crate::rpc::refusal::ASSETS_HINT;
 use crate::rpc::shards::{find_shards, run_with_ledgers};
 use crate::session::{BULK_TIMEOUT, Session};
@@ -175,7 +176,7 @@ impl Import {
             Ok((summary, result, certification))
         })?;
         output.done(
-            &report.add_to(certification.add_to(summary.json())),
+            &report::add_to(&report, certification.add_to(summary.json())),
             certification.text(summary.text()),
             summary.text(),
         )?;
@@ -245,7 +246,7 @@ impl Import {
         match (policy, &report.first_conflict) {
             (Some(Policy::Owned), _) => {
                 let owner = self.claims.online(session, timeout).owner().await?;
-                report.check_size_with_claim(input, namespace, &owner)?;
+                report.check_size_with_claim(input, namespace, &owner, &owners_of(namespace)?)?;
                 Ok(Some(owner))
             }
             (Some(Policy::Assets), _) => {
@@ -264,7 +265,12 @@ impl Import {
     }
 
     fn entries(&self, input: &RecordInput) -> Result<ImportEntries, CliError> {
-        ImportEntries::open(input, &self.read, &self.field, self.value.as_deref())
+        Ok(ImportEntries::open(
+            input,
+            &self.read,
+            &self.field,
+            self.value.as_deref(),
+        )?)
     }
 
     /// Checks the whole input, and prints the notes and warnings about it.
@@ -272,7 +278,7 @@ impl Import {
         let spinner = Progress::spinner(output, "checking");
         let report = ImportReport::run(input, self.entries(input)?, &self.namespace)?;
         drop(spinner);
-        report.findings.show(output);
+        output.findings(&report.findings);
         Ok(report)
     }
 

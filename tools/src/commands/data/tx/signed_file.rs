@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn written_transactions_are_read_back() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("saved");
         let all = written(&path);

@@ -38,7 +38,7 @@ impl MembersFile {
         for row in &mut reader {
             let row = row?;
             let line = row.line;
-            let row_error = |text: String| input.to_cli_error(InputError::at(line, printable(&text)));
+            let row_error = |text: String| CliError::from(input.error(InputError::at(line, printable(&text))));
             if rows.len() == MAX_MEMBERS {
                 return Err(row_error(format!("is one member too many: the limit is {MAX_MEMBERS}")));
             }
@@ -49,7 +49,7 @@ impl MembersFile {
         }
         if rows.is_empty() {
             let hint = "write a header such as name,key,roles and one row for each member";
-            return Err(input.to_cli_error(InputError::whole("has no members").with_hint(hint)));
+            return Err(input.error(InputError::whole("has no members").with_hint(hint)).into());
         }
         let findings = reader.findings().clone();
         Ok(Self { input, rows, findings })
@@ -78,7 +78,7 @@ impl MembersFile {
                 continue;
             }
             if let Some(text) = conflict(membership, &lines, &member) {
-                return Err(self.input.to_cli_error(InputError::at(line, printable(&text))));
+                return Err(self.input.error(InputError::at(line, printable(&text))).into());
             }
             lines.insert(member.key, line);
             membership.members.push(member);

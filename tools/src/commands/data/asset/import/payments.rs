@@ -120,7 +120,7 @@ impl<'a> PaymentFile<'a> {
         while let Some(row) = records.next().transpose()? {
             if rows.len() >= MAX_ROWS {
                 let problem = InputError::whole(format!("has more than {MAX_ROWS} rows")).with_hint("split the file");
-                return Err(input.to_cli_error(problem));
+                return Err(input.error(problem).into());
             }
             let read = columns.payment(&row, !options.keep_whitespace).and_then(|payment| {
                 Ok(WrittenRow {
@@ -133,16 +133,18 @@ impl<'a> PaymentFile<'a> {
                         .is_some_and(|it| row.is_json_number(it)),
                 })
             });
-            rows.push(read.map_err(|problem| input.to_cli_error(problem))?);
+            rows.push(read.map_err(|problem| input.error(problem))?);
         }
         if rows.is_empty() {
-            return Err(input.to_cli_error(InputError::whole("holds no records")));
+            return Err(input.error(InputError::whole("holds no records")).into());
         }
         if let Some(column) = &columns.memo_column
             && rows.iter().all(|row| row.memo.is_none())
         {
             let problem = InputError::whole(format!("has no field {}", quoted(column)));
-            return Err(input.to_cli_error(problem.with_hint("check the name after --memo-column")));
+            return Err(input
+                .error(problem.with_hint("check the name after --memo-column"))
+                .into());
         }
         input.check_unchanged()?;
         let has_decimal_comma = |row: &WrittenRow| amounts::apparent_mark(&row.payment.amount) == ',';
@@ -195,7 +197,7 @@ impl<'a> PaymentFile<'a> {
                         "give each payment an id of its own"
                     };
                     let problem = InputError::at(row.line, text).with_hint(hint);
-                    return Err(self.input.to_cli_error(problem));
+                    return Err(self.input.error(problem).into());
                 }
             }
         }
@@ -271,7 +273,7 @@ impl<'a> PaymentFile<'a> {
         };
         notation.rewrite(amount, asset.as_str()).map_err(|error| {
             let problem = InputError::at(row.line, format!("has the amount {}, {error}", quoted(amount)));
-            self.input.to_cli_error(problem.with_hint(error.hint()))
+            self.input.error(problem.with_hint(error.hint())).into()
         })
     }
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use quipu_client::protocol::Consistency;
 
-use super::Import;
 use super::declaring::{Declaring, Refusals};
 use super::survey::ImportReport;
+use super::{Import, report};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -23,11 +23,11 @@ impl Import {
         let input = RecordInput::open(&self.file)?;
         let report = self.check_input(&input, output)?;
         let Some(Refusals { count, listed }) = self.apply_rules(global, output, &input, &report)? else {
-            return output.data(&report.json(), report.text());
+            return output.data(&report::json(&report), report::text(&report));
         };
         let reasons = Vec::from_iter(listed.iter().map(|refusal| refusal.message.as_str()));
         let fields = [("failed", count.to_string().into()), ("reasons", to_json(&reasons))];
-        output.data(&with_fields(report.json(), fields), report.text())?;
+        output.data(&with_fields(report::json(&report), fields), report::text(&report))?;
         let Some(first) = listed.first() else {
             output.note("the namespace's rules accept every record");
             return Ok(());

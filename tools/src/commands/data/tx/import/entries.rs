@@ -3,19 +3,22 @@
 use quipu_ledger::limits::MAX_KEY_BYTES;
 use quipu_ledger::operation::{Namespace, Operation};
 
-use crate::error::CliError;
-use crate::records::{InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
+use crate::records::{FileError, InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
 
+/// One record, as the ledger will store it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ImportEntry {
     /// The line where the record starts, from 1.
     pub(crate) line: u64,
+    /// The ledger key.
     pub(crate) key: Vec<u8>,
+    /// The value.
     pub(crate) value: Vec<u8>,
 }
 
 impl ImportEntry {
-    pub(super) fn into_operations(self, namespace: &Namespace) -> Vec<Operation> {
+    /// The put that stores it in `namespace`.
+    pub(crate) fn into_operations(self, namespace: &Namespace) -> Vec<Operation> {
         vec![Operation::Put {
             namespace: namespace.clone(),
             key: self.key,
@@ -26,7 +29,7 @@ impl ImportEntry {
 
 /// One pass over the entries of an input.
 pub(crate) struct ImportEntries {
-    pub(crate) rows: Rows,
+    pub(super) rows: Rows,
     input: RecordInput,
     key: String,
     /// `None` stores the whole record.
@@ -36,12 +39,13 @@ pub(crate) struct ImportEntries {
 }
 
 impl ImportEntries {
+    /// Starts at the beginning of `input`. `key` and `value` name fields; without `value`, the whole record is stored.
     pub(crate) fn open(
         input: &RecordInput,
         options: &RecordFileArgs,
         key: &str,
         value: Option<&str>,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, FileError> {
         Ok(Self {
             rows: Rows::open(input, options, key)?,
             input: input.clone(),
@@ -94,10 +98,10 @@ impl ImportEntries {
 }
 
 impl Iterator for ImportEntries {
-    type Item = Result<ImportEntry, CliError>;
+    type Item = Result<ImportEntry, FileError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let row = self.rows.next()?;
-        Some(row.and_then(|row| self.entry(row).map_err(|problem| self.input.to_cli_error(problem))))
+        Some(row.and_then(|row| self.entry(row).map_err(|problem| self.input.error(problem))))
     }
 }

@@ -1,56 +1,58 @@
-//! The pass that checks every record before anything is sent, and its report, which `--dry-run` prints.
+//! The pass that checks every record before anything is sent.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
-use std::time::Duration;
 
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::NetworkId;
+use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::codec;
 use quipu_ledger::limits::{MAX_SHARDED_KEY_BYTES, MAX_SHARDED_VALUE_BYTES, MAX_TRANSACTION_BYTES};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Owner;
 use quipu_ledger::transaction::{TRANSACTION_VERSION, TransactionBody};
-use quipu_ledger::{codec, display};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::entries::{ImportEntries, ImportEntry};
-use crate::error::CliError;
-use crate::output::format::{bytes_json, with_fields};
-use crate::records::{InputDiagnostics, InputError, RecordInput, quoted};
-use crate::rpc::chain_time;
-use crate::rpc::claims::owners_of;
+use crate::records::{FileError, InputDiagnostics, InputError, RecordInput, quoted};
 
 /// Bytes that the signature adds to a transaction's body.
 const SIGNATURE_BYTES: usize = 64;
-/// Records shown from each end of the input.
-const SHOWN_RECORDS: usize = 3;
-/// Characters shown of a key or value in text output.
-const SHOWN_CHARS: usize = 200;
+/// An expiry whose encoding has the size of every time from 1971 to 2109.
+const ANY_EXPIRY: TimeMs = TimeMs(1 << 41);
 
 /// What a valid input contains.
 pub(crate) struct ImportReport {
-    pub(super) records: u64,
-    distinct_keys: usize,
+    /// The number of records.
+    pub(crate) records: u64,
+    /// The number of different keys among them.
+    pub(crate) distinct_keys: usize,
     /// The first key that is repeated with another value, and its line.
-    pub(super) first_conflict: Option<String>,
+    pub(crate) first_conflict: Option<String>,
     /// The entry whose transaction would be the largest with a claim.
     largest: Option<ImportEntry>,
     /// The line of the first record that is too large for a sharded namespace.
     first_unshardable: Option<u64>,
-    first: Vec<ImportEntry>,
-    last: VecDeque<ImportEntry>,
-    detected: Vec<(&'static str, Value)>,
+    /// The first records.
+    pub(crate) first: Vec<ImportEntry>,
+    /// The last records, which may be among the first.
+    pub(crate) last: VecDeque<ImportEntry>,
+    /// See [`Rows::detected`](crate::Rows::detected).
+    pub(crate) detected: Vec<(&'static str, Value)>,
+    /// The notes and warnings.
     pub(crate) findings: InputDiagnostics,
 }
 
 impl ImportReport {
+    /// The number of records that it keeps from each end of the input.
+    pub(crate) const SHOWN_RECORDS: usize = 3;
+
     /// Reads all entries. Fails at the first one that could not be sent.
     pub(crate) fn run(
         input: &RecordInput,
         mut entries: ImportEntries,
         namespace: &Namespace,
-    ) -> Result<Self, CliError> {
+    ) -> Result<Self, FileError> {
         let (mut records, mut first, mut last) = (0_u64, Vec::new(), VecDeque::new());
         // A 128-bit hash stands for each key, so that memory does not depend on the length of the keys.
         let (hasher, mut keys) = (RandomState::new(), HashMap::new());
@@ -61,7 +63,7 @@ impl ImportReport {
         let size = |entry: &ImportEntry| entry.key.len().saturating_mul(3).saturating_add(entry.value.len());
         for entry in entries.by_ref() {
             let entry = entry?;
-            check_size(&entry, namespace, &[]).map_err(|problem| input.to_cli_error(problem))?;
+            check_size(&entry, namespace, &[]).map_err(|problem| input.error(problem))?;
             records = records.saturating_add(1);
             let example = || {
                 format!(
@@ -86,16 +88,16 @@ impl ImportReport {
             if looks_rounded(&entry.key) {
                 first_rounded.get_or_insert_with(example);
             }
-            if first.len() < SHOWN_RECORDS {
+            if first.len() < Self::SHOWN_RECORDS {
                 first.push(entry.clone());
             }
-            if last.len() == SHOWN_RECORDS {
+            if last.len() == Self::SHOWN_RECORDS {
                 last.pop_front();
             }
             last.push_back(entry);
         }
         if records == 0 {
-            return Err(input.to_cli_error(InputError::whole("holds no records")));
+            return Err(input.error(InputError::whole("holds no records")));
         }
         input.check_unchanged()?;
         let (mut findings, distinct_keys) = (entries.rows.findings().clone(), keys.len());
@@ -124,20 +126,21 @@ impl ImportReport {
         })
     }
 
-    /// Fails if a record does not fit in a transaction that also claims its key for `owner`.
-    pub(super) fn check_size_with_claim(
+    /// Fails if a record does not fit in a transaction that also claims its key for `owner` in the namespace `owners`.
+    pub(crate) fn check_size_with_claim(
         &self,
         input: &RecordInput,
         namespace: &Namespace,
         owner: &Owner,
-    ) -> Result<(), CliError> {
+        owners: &Namespace,
+    ) -> Result<(), FileError> {
         let Some(entry) = &self.largest else { return Ok(()) };
-        let claim = owner.claim(&owners_of(namespace)?, &entry.key);
-        check_size(entry, namespace, &claim).map_err(|problem| input.to_cli_error(problem))
+        let claim = owner.claim(owners, &entry.key);
+        check_size(entry, namespace, &claim).map_err(|problem| input.error(problem))
     }
 
     /// Fails if a record is too large for a sharded namespace.
-    pub(super) fn check_sharded_sizes(&self, input: &RecordInput) -> Result<(), CliError> {
+    pub(crate) fn check_sharded_sizes(&self, input: &RecordInput) -> Result<(), FileError> {
         let Some(line) = self.first_unshardable else {
             return Ok(());
         };
@@ -146,70 +149,8 @@ impl ImportReport {
              at most {MAX_SHARDED_VALUE_BYTES}"
         );
         let problem = InputError::at(line, text).with_hint("shorten the record, or store one field with --value");
-        Err(input.to_cli_error(problem))
+        Err(input.error(problem))
     }
-
-    /// Adds the counts and findings to a JSON object.
-    pub(super) fn add_to(&self, object: Value) -> Value {
-        let fields = [
-            ("records", json!(self.records.to_string())),
-            ("distinct_keys", json!(self.distinct_keys.to_string())),
-            ("notes", json!(self.findings.notes())),
-            ("warnings", json!(self.findings.warnings())),
-        ];
-        with_fields(object, fields)
-    }
-
-    pub(super) fn json(&self) -> Value {
-        let record = |entry: &ImportEntry| {
-            let (key, value) = (bytes_json(&entry.key), bytes_json(&entry.value));
-            json!({"line": entry.line.to_string(), "key": key, "value": value})
-        };
-        self.add_to(json!({
-            "dry_run": true,
-            "detected": self.detected.iter().cloned().collect::<Value>(),
-            "first": self.first.iter().map(record).collect::<Value>(),
-            "last": self.last.iter().map(record).collect::<Value>(),
-        }))
-    }
-
-    pub(super) fn text(&self) -> String {
-        let mut lines = Vec::new();
-        let mut add = |name: &str, value: String| lines.push(format!("{name:<16} {value}"));
-        for (name, value) in &self.detected {
-            let text = match value {
-                Value::String(text) if *name == "delimiter" => quoted(text),
-                Value::String(text) => text.clone(),
-                Value::Bool(present) => (if *present { "yes" } else { "no" }).to_owned(),
-                list => shortened(list.to_string().as_bytes()),
-            };
-            add(&name.replace('_', " "), text);
-        }
-        add("records", self.records.to_string());
-        add("distinct keys", self.distinct_keys.to_string());
-        let count = usize::try_from(self.records).unwrap_or(usize::MAX);
-        let overlap = self.first.len().saturating_add(self.last.len()).saturating_sub(count);
-        let records = self.first.iter().chain(self.last.iter().skip(overlap));
-        for (index, ImportEntry { line, key, value }) in records.enumerate() {
-            if index == SHOWN_RECORDS && count > 2 * SHOWN_RECORDS {
-                add("...", format!("{} more", count.saturating_sub(2 * SHOWN_RECORDS)));
-            }
-            add(
-                &format!("line {line}"),
-                format!("{} = {}", shortened(key), shortened(value)),
-            );
-        }
-        lines.push("dry run: nothing was sent".to_owned());
-        lines.join("\n")
-    }
-}
-
-fn shortened(bytes: &[u8]) -> String {
-    let mut text = display::escape_inline(bytes);
-    if let Some((end, _)) = text.char_indices().nth(SHOWN_CHARS) {
-        text.replace_range(end.., "...");
-    }
-    text
 }
 
 /// Checks the size of the entry's transaction. The network, sender and nonce have fixed sizes, so none is needed.
@@ -222,7 +163,7 @@ fn check_size(entry: &ImportEntry, namespace: &Namespace, claim: &[Operation]) -
         network: NetworkId(Hash::from_bytes(Default::default())),
         sender: PublicKey::from_bytes(Default::default()),
         nonce: Default::default(),
-        expires_at: chain_time::expiry(None, Duration::ZERO),
+        expires_at: ANY_EXPIRY,
         operations: [claim, &entry.clone().into_operations(namespace)].concat(),
         memo: Vec::new(),
     };
