@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_held_back_hears_what_the_node_said_and_is_let_through_when_it_is_calm_again() {
+    fn a_throttled_caller_gets_the_last_response_and_passes_after_the_cooldown() {
         let (throttle, begun) = (Throttle::default(), Instant::now());
         throttle.on_response(&BUSY, begun);
         assert!((0..INITIAL_CREDITS).all(|_| throttle.try_acquire(begun).is_ok()));
