@@ -5,12 +5,12 @@
 //! exhaust their budget writes nothing; one that stopped just short of that would cost at most one plain block more.
 
 use quipu_crypto::id::{Incarnation, Term, TimeMs};
-use quipu_fixtures::generated::names::approvals;
+use quipu_fixtures::generated::names::{approvals, rights};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, Upgrade};
 use quipu_ledger::intent::{Intent, Leg, SignedIntent};
 use quipu_ledger::limits::BLOCK_CUT_BYTES;
-use quipu_ledger::membership::{Grant, NamespaceRights};
+use quipu_ledger::membership::Grant;
 use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Outcome;
@@ -70,10 +70,9 @@ impl Ledger {
     fn create(dir: &std::path::Path, rounds: usize) -> Self {
         let mut membership = fixture::membership(1);
         let names = (0..MANY).map(key).chain([RULED, PLAIN].map(str::to_owned));
-        membership.namespaces.extend(names.map(|name| NamespaceRights {
-            name: Namespace::new(name).unwrap(),
-            writers: vec![Grant::Everyone],
-        }));
+        membership
+            .namespaces
+            .extend(names.map(|name| rights(&name, &[Grant::Everyone])));
         membership.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
         for member in &mut membership.members {
             member.roles = (0..64).map(|number| format!("role-{number:058}")).collect();

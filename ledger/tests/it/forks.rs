@@ -5,12 +5,10 @@ use quipu_ledger::block::Block;
 use quipu_ledger::evidence::{Evidence, VerifiedEvidence};
 use quipu_ledger::rules::ChainTip;
 use quipu_ledger::store::{LogChange, Store};
-use quipu_ledger::verify::{
-    self, AuditFinding, BlockSource, Comparison, Level, OpenedCopy, RawBlock, VerifyOptions, VerifyReport,
-};
+use quipu_ledger::verify::{self, AuditFinding, BlockSource, Comparison, Level, OpenedCopy, RawBlock, VerifyReport};
 
 use crate::fixture::filled::{CERTIFIED, EXECUTED, TIP};
-use crate::fixture::raw::{copy_of, original};
+use crate::fixture::raw::{at_level, copy_of, original};
 use crate::fixture::*;
 
 /// A chain in memory.
@@ -63,10 +61,7 @@ impl Held {
 
     /// Compares it with another chain; gives the verdict on that one as well.
     fn against(&self, theirs: &Self) -> (VerifyReport, Comparison) {
-        let options = VerifyOptions {
-            level: Level::Headers,
-            ..VerifyOptions::default()
-        };
+        let options = at_level(Level::Headers);
         let (mut ours, mut theirs) = (self.clone(), theirs.clone());
         verify::compare(&mut ours, &mut theirs, &self.blocks[0], options, &mut |_| {}).unwrap()
     }
@@ -233,10 +228,7 @@ fn copies_on_disk_are_compared_and_say_what_is_final() {
     drop(store);
     let (ours, theirs) = (OpenedCopy::open(original().0.path()), OpenedCopy::open(dir.path()));
     let (ours, theirs) = (ours.unwrap().unwrap(), theirs.unwrap().unwrap());
-    let options = VerifyOptions {
-        level: Level::Headers,
-        ..VerifyOptions::default()
-    };
+    let options = at_level(Level::Headers);
     let (mut one, mut other) = (
         ours.blocks(Level::Headers).unwrap(),
         theirs.blocks(Level::Headers).unwrap(),

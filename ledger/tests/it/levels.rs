@@ -15,31 +15,24 @@ use quipu_ledger::verify::{self, FindingLocation, Level, VerifyError, VerifyOpti
 use tempfile::TempDir;
 
 use crate::fixture::filled::{CERTIFIED, Filled, SECOND_OPENING, TIP, fill_to};
-use crate::fixture::raw::{Raw, original, verify_at};
+use crate::fixture::raw::{Raw, at_level, original, verify_at};
 use crate::fixture::*;
 
 const LEVELS: [Level; 3] = [Level::Headers, Level::Bodies, Level::Replay];
-
-fn at(level: Level) -> VerifyOptions {
-    VerifyOptions {
-        level,
-        ..VerifyOptions::default()
-    }
-}
 
 /// The kind and place of the first finding at each level, in a copy that was changed.
 fn found(change: impl Fn(&Raw)) -> [Option<(&'static str, FindingLocation)>; 3] {
     LEVELS.map(|level| {
         let raw = Raw::new();
         change(&raw);
-        let report = raw.verify_with(at(level)).unwrap();
+        let report = raw.verify_with(at_level(level)).unwrap();
         report.findings.first().map(|first| (first.kind, first.place.clone()))
     })
 }
 
 #[test]
 fn every_level_passes_a_sound_copy_and_says_what_it_leaves_open() {
-    let reports = LEVELS.map(|level| verify_at(original().0.path(), at(level)).unwrap());
+    let reports = LEVELS.map(|level| verify_at(original().0.path(), at_level(level)).unwrap());
     for report in &reports {
         assert_eq!((report.findings.clone(), report.height), (vec![], TIP));
         assert_eq!(report.certified, Some(CERTIFIED));
@@ -268,7 +261,7 @@ fn a_mark_that_blocks_were_pruned_hides_nothing_where_they_are_there() {
     *value.last_mut().unwrap() ^= 1;
     raw.put(Family::History, &key, &value);
     raw.put(Family::Meta, meta::PRUNED, &height_key(Height(20)));
-    let report = raw.verify_with(at(Level::Replay)).unwrap();
+    let report = raw.verify_with(at_level(Level::Replay)).unwrap();
     let kinds: Vec<_> = report.findings.iter().map(|finding| finding.kind).collect();
     assert!(kinds.contains(&"changed_record") && !report.partial, "{report:?}");
 }

@@ -1,7 +1,5 @@
 //! Fixture: signed misbehaviour of a Byzantine node, at least one example of each kind.
 
-#![allow(dead_code, missing_docs, unreachable_pub)] // the vectors use a part of it
-
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::key::SecretKey;
@@ -30,12 +28,8 @@ fn another_naming(tip: &ChainTip, number: u64, executed: ExecutionCommitment) ->
 
 pub fn vote_for(chain: &Chain, term: u64, candidate: u32, voter: u32, last: BlockId) -> (VoteStatement, Signature) {
     let vote = VoteStatement {
-        network: chain.genesis.header().network,
-        engine: EngineId::Raft,
-        term: Term(term),
-        candidate: Slot(candidate),
-        voter: Slot(voter),
         last,
+        ..vote_statement(&chain.tip, Term(term), Slot(candidate), Slot(voter))
     };
     (vote, node_key(voter).sign(&vote.hash()))
 }

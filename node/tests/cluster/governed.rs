@@ -9,7 +9,7 @@ use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::Signature;
 use quipu_fixtures::fixture::signed_by;
-use quipu_fixtures::generated::names::issued_by;
+use quipu_fixtures::generated::names::{instruction_of, issued_by, with_label};
 pub(crate) use quipu_fixtures::generated::names::{name, namespace};
 use quipu_genesis::development;
 use quipu_ledger::asset::{self, Account, Amount, AssetAction, AssetDefinition, Instruction, InstructionId, Payment};
@@ -172,10 +172,7 @@ pub(crate) fn put(space: &str, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>
 
 /// The account `client/LABEL`.
 pub(crate) fn account(label: &str) -> Account {
-    Account {
-        owner: Owner::Member(name("client")),
-        label: Some(name(label)),
-    }
+    with_label(Owner::Member(name("client")), label)
 }
 
 /// `EUR`, with two decimal places and the issuer `client/mint`.
@@ -192,10 +189,7 @@ pub(crate) fn payment(from: &str, to: &str, units: u128) -> Payment {
 }
 
 pub(crate) fn instruction_id(id: &str) -> InstructionId {
-    InstructionId {
-        owner: Owner::Member(name("client")),
-        id: name(id),
-    }
+    instruction_of(Owner::Member(name("client")), id)
 }
 
 /// An instruction on `EUR` in `cash`, with its guards.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quipu_consensus::message::{Append, Message};
+use quipu_consensus::message::Message;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_fixtures::fixture::{transactions_of, vote_statement, votes_of};
@@ -18,7 +18,7 @@ use quipu_node::limits::SMALL_BLOCK_BYTES;
 use quipu_node::protocol::block::{ChainBlock, to_wire};
 use quipu_node::protocol::peer::PeerFrame;
 
-use crate::certificates::{appending, bringing, certificate_by, certified, chain_to};
+use crate::certificates::{append_after, appending, bringing, certificate_by, certified, chain_to, signature_frame};
 use crate::cluster::Cluster;
 
 /// A network with a leader in the wrong hands, and the two others.
@@ -53,14 +53,11 @@ fn idle_block(cluster: &Cluster, leader: usize, tip: &ChainTip, number: u64) -> 
 
 /// The leader's word that all up to the end of `tip` is committed.
 fn committing(tip: &ChainTip) -> PeerFrame {
-    PeerFrame::Engine(to_wire(Message::Append(Append {
-        term: tip.id().term,
-        previous: tip.id(),
-        blocks: Vec::new(),
-        commit: tip.id(),
-        read_token: 0,
-        sign_at: Height::ZERO,
-    })))
+    PeerFrame::Engine(to_wire(Message::Append(append_after(
+        tip.id(),
+        tip.id().term,
+        Vec::new(),
+    ))))
 }
 
 /// Whom `node` has proven guilty, and of what.
@@ -264,11 +261,7 @@ fn a_voter_that_signs_to_have_stored_two_blocks_of_one_place_is_named() {
         let block = BlockId { hash, ..tip.id() };
         let mut statement = quipu_node::validation::CommitSignature::statement(&tip);
         statement.hash = hash;
-        PeerFrame::Signed {
-            block,
-            outgoing: false,
-            signature: cluster.key(liar).sign(&statement.digest()),
-        }
+        signature_frame(block, cluster.key(liar).sign(&statement.digest()))
     };
     let (honest, false_one) = (said(tip.id().hash), said(Hash::from_bytes([5; 32])));
     cluster.shown(liar, leader, honest);
@@ -282,11 +275,7 @@ fn a_voter_that_signs_to_have_stored_two_blocks_of_one_place_is_named() {
         };
         let mut statement = quipu_node::validation::CommitSignature::statement(&tip);
         (statement.view, statement.height, statement.hash) = (block.term, block.height, block.hash);
-        let frame = PeerFrame::Signed {
-            block,
-            outgoing: false,
-            signature: cluster.key(third).sign(&statement.digest()),
-        };
+        let frame = signature_frame(block, cluster.key(third).sign(&statement.digest()));
         cluster.shown(third, leader, frame);
     }
     cluster.shown(liar, leader, false_one);

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use quipu_client::protocol::Rejection;
-use quipu_consensus::message::{Append, Message, VoteResponse, VoteSignature};
+use quipu_consensus::message::{Message, VoteResponse, VoteSignature};
 use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs};
 use quipu_fixtures::fixture::votes_of;
 use quipu_ledger::block::ExecutionCommitment;
@@ -17,6 +17,7 @@ use quipu_node::protocol::block::{ChainBlock, to_wire};
 use quipu_node::validation::signature_cache::SignatureCache;
 use quipu_node::validation::{MessageValidator, TipUpdate, ValidatedBlock};
 
+use crate::certificates::append_after;
 use crate::cluster::{Cluster, Doors};
 use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
@@ -230,14 +231,7 @@ fn what_is_held_of_a_leader_says_nothing_of_its_chain_in_a_later_term() {
         term: Term(9),
         ..BlockId::default()
     };
-    let contact = Append {
-        term: Term(9),
-        previous: elsewhere,
-        blocks: Vec::new(),
-        commit: elsewhere,
-        read_token: 0,
-        sign_at: Height::ZERO,
-    };
+    let contact = append_after(elsewhere, Term(9), Vec::new());
     assert!(!cluster.accepts(leader, slow, contact));
 }
 
@@ -326,14 +320,7 @@ fn start_without_the_parent(learn: fn(&mut MessageValidator, ValidatedBlock)) ->
     let mut validator = MessageValidator::new(Slot(1), verified, genesis, std::iter::empty()).with_cache_limit(1);
     learn(&mut validator, ValidatedBlock::of(&blocks[2]).unwrap());
     let parent = blocks[0].block().id();
-    let append = Message::Append(Append {
-        term: Term(3),
-        previous: parent,
-        blocks: blocks[1..].to_vec(),
-        commit: parent,
-        read_token: 0,
-        sign_at: Height::ZERO,
-    });
+    let append = Message::Append(append_after(parent, Term(3), blocks[1..].to_vec()));
     match validator.validate(&NoAncestors, Slot(2), to_wire(append)) {
         Ok(Message::Append(append)) if append.blocks.is_empty() => append.previous.height,
         other => panic!("{other:?}"),

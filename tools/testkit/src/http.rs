@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::fmt::{self, Display};
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::str::FromStr;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -241,6 +242,16 @@ impl Response {
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
+    }
+
+    /// The value of a series in a page of metrics. `series` is the name, with the labels if it has any.
+    #[track_caller]
+    pub fn metric<T: FromStr>(&self, series: &str) -> T {
+        let page = self.text();
+        let value = |line: &str| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok();
+        page.lines()
+            .find_map(value)
+            .unwrap_or_else(|| panic!("no {series} in:\n{page}"))
     }
 
     /// Checks the status, and returns the JSON.

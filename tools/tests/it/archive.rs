@@ -371,7 +371,7 @@ fn a_network_without_certificates_is_archived() {
     let network = crate::organisations::Network::found_with(&["acme", "bank"], &["--without-certificates"]);
     let last = network.ok(&["tx", "put", "key", "value"]);
     network
-        .quipu(&["archive", "create", "bank", "--to", "archive", "--segment-blocks", "1"])
+        .run("archive create bank --to archive --segment-blocks 1")
         .expect(0);
     let verify = [
         "verify",

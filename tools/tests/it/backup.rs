@@ -63,10 +63,7 @@ fn a_backup_under_load_is_sound_and_becomes_a_node_with_a_new_identity() {
         .expect(0)
         .json();
     assert_eq!(names(network.path("elsewhere")), ["spare"]);
-    let report = network
-        .quipu(&["verify", "elsewhere/spare", "--genesis", "genesis.toml"])
-        .expect(0)
-        .json();
+    let report = network.ok("verify elsewhere/spare --genesis genesis.toml");
     assert_eq!(report["tip"], backups[0]["tip"]);
     assert_eq!(
         network
@@ -78,14 +75,12 @@ fn a_backup_under_load_is_sound_and_becomes_a_node_with_a_new_identity() {
     );
 
     // The others refuse its key until it has taken the place of the old one.
-    let refused = network
-        .quipu(&["get", "k", "--key", "elsewhere/spare/node.key"])
-        .expect(6);
+    let refused = network.run("get k --key elsewhere/spare/node.key").expect(6);
     assert_eq!(refused.error().0, "stranger");
     let _spare = daemon::start(network.dir(), "elsewhere/spare");
     let name = text(&spare["name"]);
     network
-        .quipu(&["node", "replace", &name, "elsewhere/spare/node.pub.toml"])
+        .run(&format!("node replace {name} elsewhere/spare/node.pub.toml"))
         .expect(0);
     // It gets a vote only once it has kept up with the others.
     network.quipu(&["node", "promote", &name]).expect(0);
@@ -101,7 +96,7 @@ fn backups_are_guarded_survive_kills_and_show_their_damage() {
 fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away(network: &Network) {
     for key in ["client.key", "node1/node.key"] {
         let refused = network
-            .quipu(&["backup", "create", "--node", "node1", "--key", key])
+            .run(&format!("backup create --node node1 --key {key}"))
             .expect(6);
         let (code, message) = refused.error();
         assert!(
@@ -157,7 +152,7 @@ fn damage_is_named_and_nothing_is_restored(network: &Network) {
     network.quipu(&["tx", "put", "colour", "red"]).expect(0);
     let made = network.quipu(&["backup", "create"]).expect(0).json();
     let backup = PathBuf::from(text(&made["backup"]));
-    let table = names(&backup.join("data"))
+    let table = names(backup.join("data"))
         .into_iter()
         .rfind(|name| name.ends_with(".sst"))
         .unwrap();
@@ -191,7 +186,7 @@ fn damage_is_named_and_nothing_is_restored(network: &Network) {
         let copy = network.path(name);
         fs::create_dir_all(copy.join("data")).unwrap();
         fs::copy(backup.join("manifest"), copy.join("manifest")).unwrap();
-        for file in names(&backup.join("data")) {
+        for file in names(backup.join("data")) {
             fs::copy(backup.join("data").join(&file), copy.join("data").join(&file)).unwrap();
         }
         network.verify_backup(name).expect(0);

@@ -12,13 +12,14 @@ use quipu_testkit::by_tier;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
+use crate::generated::names::with_label;
 use crate::run::Rows as _;
 use crate::run::network::{Network, signal};
 use crate::run::{CommandOutput, text, words};
 
 impl Network {
-    fn bench(&self, words: &[&str]) -> Value {
-        self.quipu(&[&["bench"], words].concat()).expect(0).json()
+    fn bench(&self, options: &str) -> Value {
+        self.ok(&format!("bench {options}"))
     }
 
     /// Returns the report as text. `meanwhile` runs once the benchmark has printed a note that starts with `cue`.
@@ -74,10 +75,7 @@ fn client() -> Owner {
 }
 
 fn account(label: &str) -> Account {
-    Account {
-        owner: client(),
-        label: Some(Name::new(label).unwrap()),
-    }
+    with_label(client(), label)
 }
 
 fn count(report: &Value, name: &str) -> u64 {
@@ -89,16 +87,7 @@ fn each_workload_counts_what_the_ledger_has() {
     let network = Network::up(1);
     let page = network.path("report.html");
     let html = page.to_str().unwrap();
-    let put = network.bench(&[
-        "--transactions",
-        "500",
-        "--clients",
-        "16",
-        "--keys",
-        "zipf",
-        "--html",
-        html,
-    ]);
+    let put = network.bench(&format!("--transactions 500 --clients 16 --keys zipf --html {html}"));
     let drawn = std::fs::read_to_string(&page).unwrap();
     let saved = network.path("saved.json");
     std::fs::write(&saved, put.to_string()).unwrap();
@@ -141,18 +130,7 @@ fn each_workload_counts_what_the_ledger_has() {
     }
 
     // Four accounts and 16 clients: some come too late, and each of them is counted as failed.
-    let transfer = network.bench(&[
-        "--workload",
-        "transfer",
-        "--transactions",
-        "400",
-        "--clients",
-        "16",
-        "--key-count",
-        "4",
-        "--value-bytes",
-        "30",
-    ]);
+    let transfer = network.bench("--workload transfer --transactions 400 --clients 16 --key-count 4 --value-bytes 30");
     let (committed, failed) = (count(&transfer, "committed"), count(&transfer, "failed"));
     assert_eq!(committed + failed, 400, "{transfer}");
     assert!(committed > 0 && failed > 0, "{transfer}");
@@ -162,18 +140,7 @@ fn each_workload_counts_what_the_ledger_has() {
     );
     assert_eq!(count(&transfer["reads"], "read"), 800, "two accounts each");
 
-    let mixed = network.bench(&[
-        "--workload",
-        "mixed",
-        "--transactions",
-        "400",
-        "--clients",
-        "8",
-        "--key-count",
-        "100",
-        "--reads",
-        "25",
-    ]);
+    let mixed = network.bench("--workload mixed --transactions 400 --clients 8 --key-count 100 --reads 25");
     let read = count(&mixed["reads"], "read");
     assert_eq!(count(&mixed, "committed") + read, 400, "{mixed}");
     assert!((60..=140).contains(&read), "a quarter of 400 are reads: {mixed}");
@@ -209,7 +176,7 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
 
     // With this little memory, some payments are signed during the run.
     let first = "--workload payments --key-count 150 --transactions 1100 --clients 64 --memory 1 --html report.html";
-    let first = network.bench(&words(first));
+    let first = network.bench(first);
     assert_eq!(
         (count(&first, "committed"), count(&first, "failed")),
         (1100, 0),
@@ -254,7 +221,7 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
 fn each_sender_pays_from_its_own_accounts_with_random_ids() {
     let network = Network::up(1);
     let payments = "--workload payments --senders 3 --ids random --key-count 7 --keys uniform";
-    let report = network.bench(&words(&format!("{payments} --clients 8 --seconds 3600 --prepare 60")));
+    let report = network.bench(&format!("{payments} --clients 8 --seconds 3600 --prepare 60"));
     assert_eq!(
         [count(&report, "committed"), count(&report["signing"], "ahead")],
         [60, 60],
@@ -351,7 +318,7 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
     assert_eq!(members(), before, "a refused command changes no member");
 
     let options = "--senders 3 --keys random --operations 5 --transactions 6 --clients 1 --key-space shared";
-    let report = network.bench(&words(options));
+    let report = network.bench(options);
     assert_eq!(
         ["committed", "senders", "operations"].map(|name| count(&report, name)),
         [6, 3, 5]
@@ -467,7 +434,7 @@ fn a_network_that_is_offered_far_too_much_says_busy_keeps_its_leader_and_serves_
     let flood = format!("--rate {rate} --clients 50000 --connections 8 --seconds 8");
     let report = network.bench_while(&flood, "sending for", || {
         // An open loop sends nothing again: one *busy* would show.
-        let modest = network.bench(&["--rate", "50", "--seconds", "2", "--key", file]);
+        let modest = network.bench(&format!("--rate 50 --seconds 2 --key {file}"));
         assert_eq!(count(&modest, "committed"), 100, "{modest}");
     });
     let line = |name: &str| report.lines().find(|line| line.starts_with(name)).unwrap_or_default();

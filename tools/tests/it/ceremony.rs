@@ -1,9 +1,9 @@
 //! The genesis ceremony on the command line: each party works in its own folder, and only public files are exchanged.
 
 use std::path::Path;
-use std::process::Command;
 
-use crate::run::{node_program, quipu, quipu_json, text};
+use crate::run::daemon::daemon;
+use crate::run::{quipu, quipu_json, text, words};
 
 /// The folder of an organisation: its administrator, one member, one node. Answers with its public file.
 fn organisation(dir: &Path, name: &str, port: u16) -> std::path::PathBuf {
@@ -11,25 +11,11 @@ fn organisation(dir: &Path, name: &str, port: u16) -> std::path::PathBuf {
     std::fs::create_dir(&home).unwrap();
     quipu(&home, &["key", "generate", "admin.key"]).expect(0);
     quipu(&home, &["key", "generate", "clerk.key"]).expect(0);
-    let node = Command::new(node_program())
-        .args(["init", "--dir", "node", "--name", &format!("node-{name}")])
-        .args(["--address", &format!("127.0.0.1:{port}")])
-        .current_dir(&home)
-        .output()
-        .unwrap();
-    assert!(node.status.success(), "{}", String::from_utf8_lossy(&node.stderr));
+    let init = format!("init --dir node --name node-{name} --address 127.0.0.1:{port}");
+    daemon(&home, &words(&init)).expect(0);
     let (member, out) = (format!("clerk-{name}=clerk.key:writer"), format!("{name}.toml"));
-    let words = [
-        "genesis",
-        "organisation",
-        name,
-        "--administrator",
-        "admin.key",
-        "--member",
-        &member,
-    ];
-    let more = ["--node", "node/node.pub.toml", "--out", &out];
-    quipu(&home, &[&words[..], &more].concat()).expect(0);
+    let options = format!("--administrator admin.key --member {member} --node node/node.pub.toml --out {out}");
+    quipu(&home, &words(&format!("genesis organisation {name} {options}"))).expect(0);
     home.join(out)
 }
 
@@ -41,16 +27,7 @@ fn three_organisations_make_a_network() {
         .map(|(name, port)| organisation(dir.path(), name, *port).display().to_string())
         .collect();
     let files: Vec<&str> = files.iter().map(String::as_str).collect();
-    let words = [
-        "genesis",
-        "new",
-        "--name",
-        "andes",
-        "--namespace",
-        "default=role:writer",
-        "--time",
-        "2026-11-23T12:00:00Z",
-    ];
+    let words = words("genesis new --name andes --namespace default=role:writer --time 2026-11-23T12:00:00Z");
     let new = quipu_json(dir.path(), &[&words[..], &files].concat()).expect(0).json();
     let network = text(&new["network"]);
     // The same files give the same network, in any order.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::run::Rows as _;
 use crate::run::network::{Network, listed};
-use crate::run::{daemon, text};
+use crate::run::{daemon, text, words};
 
 /// One field of every node.
 fn column(status: &Value, field: &str) -> Value {
@@ -43,12 +43,7 @@ fn up_sets_keeps_and_changes_the_engine() {
 #[test]
 fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
     let network = Network::up(3);
-    let status = || {
-        network
-            .quipu(&["network", "status", "--timeout", "1s"])
-            .expect(0)
-            .json()
-    };
+    let status = || network.ok("network status --timeout 1s");
     let all = json!([["node2", "node3"], ["node1", "node3"], ["node1", "node2"]]);
     let healthy = wait_for_links(&all, status);
     assert_eq!(column(&healthy, "engine"), json!(["raft", "raft", "raft"]));
@@ -68,16 +63,7 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
     let _daemons = ["node1", "node2", "node3"].map(|node| daemon::start(network.dir(), node));
     let line = json!([["node2"], ["node1", "node3"], ["node2"]]);
     // With the genesis file, the command does not take the unreachable node for a stopped one.
-    let remote = [
-        "--network",
-        "genesis.toml",
-        "network",
-        "status",
-        "--key",
-        "client.key",
-        "--timeout",
-        "500ms",
-    ];
+    let remote = words("--network genesis.toml network status --key client.key --timeout 500ms");
     let cut = wait_for_links(&line, || network.quipu(&remote).expect(0).json());
     assert_eq!(column(&cut, "engine"), json!(["raft", "raft", "paxos"]));
     assert_eq!(cut["cut_links"], json!([["node1", "node3"]]));

@@ -15,9 +15,7 @@ const VERIFY: [&str; 4] = ["verify", "node1", "--genesis", "genesis.toml"];
 /// A stopped network of one node with one key.
 fn stopped() -> Network {
     let network = Network::up(1);
-    network
-        .quipu(&["tx", "put", "colour", "red", "--wait", "certified"])
-        .expect(0);
+    network.run("tx put colour red --wait certified").expect(0);
     network.down();
     network
 }

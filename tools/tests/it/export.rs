@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::run::daemon::{self, free_address};
 use crate::run::network::Network;
-use crate::run::{CommandOutput, said, text};
+use crate::run::{CommandOutput, said, text, words};
 
 #[test]
 fn a_chain_is_exported_verified_and_imported() {
@@ -71,9 +71,7 @@ fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing(network: &Network) 
 }
 
 fn lines_hold_every_block_with_its_transactions_and_what_came_of_them(network: &Network) {
-    network
-        .quipu(&["export", "node1", "--format", "ndjson", "--out", "lines"])
-        .expect(0);
+    network.run("export node1 --format ndjson --out lines").expect(0);
     let lines = String::from_utf8(network.read("lines")).unwrap();
     let blocks: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     for (height, block) in blocks.iter().enumerate() {
@@ -150,16 +148,7 @@ fn an_imported_chain_becomes_a_node_of_the_network(network: &Network) {
     let backup = ["backup", "verify", "imported", "--genesis", "genesis.toml"];
     assert_eq!(network.quipu(&backup).expect(0).json()["tip"], made["tip"]);
 
-    let restore = [
-        "backup",
-        "restore",
-        "imported",
-        "spare",
-        "--genesis",
-        "genesis.toml",
-        "--name",
-        "spare",
-    ];
+    let restore = words("backup restore imported spare --genesis genesis.toml --name spare");
     let address = free_address();
     network
         .quipu(&[&restore[..], &["--address", &address]].concat())

@@ -18,7 +18,7 @@ use quipu_testkit::{Process, reserve_address};
 use serde_json::Value;
 
 use crate::run::command;
-use crate::run::network::{Network, create_ledger};
+use crate::run::network::Network;
 
 const STARTED: &str = "the gateway has started";
 
@@ -94,10 +94,7 @@ impl Gateway {
 
 /// Two running shards of one node each, which can be restarted.
 pub(crate) fn two_shards() -> Network {
-    let network = Network::none();
-    for name in ["shard1", "shard2"] {
-        create_ledger(&network.path(name), name, 1, &[network.dir(), &network.path(name)]);
-    }
+    let network = Network::ledgers(&["shard1", "shard2"]);
     network.ok("network up --shards 2 --nodes 1 --detach");
     network
 }

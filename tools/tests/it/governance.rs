@@ -1,8 +1,6 @@
 //! Changes of organisations, namespaces, parameters and roles on real networks.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use quipu_client::change_request::RequestFile;
@@ -20,7 +18,7 @@ use crate::generated::names::put_bytes;
 use crate::organisations::Network as Consortium;
 use crate::run::network::Network;
 use crate::run::web::python_is_there;
-use crate::run::{CommandOutput, quipu_json, said, text, words};
+use crate::run::{CommandOutput, quipu_json, text, words};
 
 /// One field of every object in a list.
 fn column(list: &Value, field: &str) -> Value {
@@ -107,10 +105,7 @@ fn a_consortium_admits_a_partner_replaces_a_key_and_removes_a_founder() {
     assert!(height(&reports[2]) < last, "the removed node got no more blocks");
     if python_is_there() {
         network.run("export dune --out chain").expect(0);
-        let verifier = Path::new(env!("CARGO_MANIFEST_DIR")).join("verifiers/verify.py");
-        let mut python = Command::new("python3");
-        python.arg("-B").arg(verifier).current_dir(network.dir());
-        let verified = said(python.args(words("export chain --genesis genesis.toml"))).expect(0);
+        let verified = network.verify_py(&["export", "chain"]).expect(0);
         assert!(verified.out.contains("as a majority has signed"), "{}", verified.out);
     }
 }

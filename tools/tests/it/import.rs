@@ -35,18 +35,7 @@ fn a_dry_run_needs_no_network_and_writes_nothing() {
         format!("\u{feff}Prices;\r\nid;price\r\n{rows}"),
     )
     .unwrap();
-    let words = [
-        "tx",
-        "import",
-        "rows.json",
-        "--key",
-        "id",
-        "--value",
-        "price",
-        "--dry-run",
-        "--save",
-        "signed",
-    ];
+    let words = crate::run::words("tx import rows.json --key id --value price --dry-run --save signed");
 
     let report = quipu_json(dir.path(), &words).expect(0).json();
     let detected = json!({

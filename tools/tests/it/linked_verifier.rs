@@ -6,11 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use quipu_client::linked::Ledger;
-use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::id::Height;
-use quipu_crypto::key_file;
-use quipu_genesis::ceremony;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::{StateProof, StateQuery};
 use quipu_ledger::shard::{SHARD_PROOF_VERSION, ShardProof, ShardRecord, stored_key};
@@ -296,12 +292,9 @@ impl Networks {
         let status = self.ok(ledger, "network status");
         let last: u64 = text(&status["nodes"][0]["certified"]).parse().unwrap();
         let dir = self.folder.path(ledger);
-        let genesis = ceremony::read_complete(&dir.join("genesis.toml")).unwrap();
-        let secret = key_file::read(&dir.join("client.key"), None).unwrap();
         let runtime = quipu_client::transport::runtime().unwrap();
         let _entered = runtime.enter();
-        let client = Client::for_network(KnownNetwork::new(genesis.block()), &secret, ClientSettings::default());
-        let ledger = Ledger::new(genesis, client.unwrap(), secret, Duration::from_secs(60));
+        let ledger = crate::load::ledger(&dir, &dir.join("client.key"), Duration::from_secs(60));
         keys.map(|(key, distance)| {
             let (query, height) = (StateQuery::Key(key.clone()), Height(last - distance));
             runtime.block_on(ledger.prove(&query, (height, None), 1)).unwrap()

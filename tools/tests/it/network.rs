@@ -76,10 +76,7 @@ fn nodes_that_something_else_runs_are_shown_as_they_stand(network: &Network) {
 #[test]
 fn one_transaction_from_put_to_history() {
     let network = Network::up(3);
-    let put = network
-        .quipu(&["tx", "put", "colour", "red", "--memo", "first"])
-        .expect(0)
-        .json();
+    let put = network.ok("tx put colour red --memo first");
     assert_eq!(
         (text(&put["status"]), put["reason"].is_null()),
         ("applied".to_owned(), true)
@@ -102,7 +99,7 @@ fn one_transaction_from_put_to_history() {
     );
     let version = format!("{}.{}", text(&put["height"]), text(&put["position"]));
     network
-        .quipu(&["tx", "put", "colour", "blue", "--if-version", &version])
+        .run(&format!("tx put colour blue --if-version {version}"))
         .expect(0);
     assert_eq!(
         text(
@@ -188,30 +185,22 @@ fn exit_codes(network: &Network) {
     }
     let unknown_id = network.quipu(&["tx", "show", &"0".repeat(64)]).expect(4);
     assert_eq!(text(&unknown_id.json()["status"]), "not_found");
-    let denied = network
-        .quipu(&["tx", "put", "k", "v", "--namespace", "elsewhere"])
-        .expect(6);
+    let denied = network.run("tx put k v --namespace elsewhere").expect(6);
     assert_eq!(denied.error().0, "not_permitted");
     let late = network.quipu(&["tx", "put", "k", "v", "--expires-in", "24h"]).expect(6);
     assert_eq!(late.error().0, "expiry_too_far");
     network.quipu(&["key", "generate", "stranger.key"]).expect(0);
-    let stranger = network
-        .quipu(&["get", "colour", "--key", "stranger.key", "--timeout", "5s"])
-        .expect(6);
+    let stranger = network.run("get colour --key stranger.key --timeout 5s").expect(6);
     assert_eq!(stranger.error().0, "stranger");
     // Expired before it could be executed: the network says that it never will be, even when it is idle.
-    let expired = network
-        .quipu(&["tx", "put", "k", "v", "--expires-in", "0s", "--save", "late.txs"])
-        .expect(6);
+    let expired = network.run("tx put k v --expires-in 0s --save late.txs").expect(6);
     assert_eq!(expired.error().0, "expired");
     let never = network.quipu(&["tx", "show", "late.txs"]).expect(4);
     assert_eq!(
         (text(&never.json()["status"]), never.error().0),
         ("never".into(), "never".into())
     );
-    let running = network
-        .quipu(&["verify", "node1/data", "--genesis", "genesis.toml"])
-        .expect(1);
+    let running = network.run("verify node1/data --genesis genesis.toml").expect(1);
     assert_eq!(running.error().0, "in_use");
     let unknown = network.quipu(&["network", "stop", "node9"]).expect(2);
     assert!(unknown.error().1.contains("node9"));
@@ -230,21 +219,14 @@ fn exit_codes(network: &Network) {
 /// No node runs: a transaction may be applied later, and its sender can find out.
 fn unavailable(network: &Network) {
     assert_eq!(
-        network
-            .quipu(&["get", "colour", "--timeout", "500ms"])
-            .expect(5)
-            .error()
-            .0,
+        network.run("get colour --timeout 500ms").expect(5).error().0,
         "unreachable"
     );
     network
-        .quipu(&["tx", "put", "later", "yes", "--timeout", "500ms", "--save", "later.txs"])
+        .run("tx put later yes --timeout 500ms --save later.txs")
         .expect(5);
     let begun = Instant::now();
-    let cut_off = network
-        .quipu(&["tx", "submit", "later.txs", "--timeout", "2s"])
-        .expect(5)
-        .error();
+    let cut_off = network.run("tx submit later.txs --timeout 2s").expect(5).error();
     assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
     assert!(!cut_off.1.contains("not tried"), "{cut_off:?}");
     let file = records(network, "later.ndjson", 2, 1);
@@ -365,11 +347,7 @@ fn an_import_that_broke_off_goes_on() {
 
     let wrong = |text: &str| {
         network.write("wrong.ndjson", text);
-        network
-            .quipu(&["tx", "import", "wrong.ndjson", "--key", "id"])
-            .expect(2)
-            .error()
-            .1
+        network.run("tx import wrong.ndjson --key id").expect(2).error().1
     };
     assert!(wrong("{\"id\":\"a\"}\nnonsense\n").contains("line 2 is not JSON"));
     assert!(wrong("{\"id\":\"a\"}\n{\"ix\":\"b\"}\n").contains("line 2 has no field 'id'"));
@@ -390,10 +368,7 @@ fn an_import_that_broke_off_goes_on() {
 
 /// A copy with one byte changed, and a copy of another network.
 fn tampered(network: &Network) {
-    let report = network
-        .quipu(&["verify", "node1", "--genesis", "genesis.toml"])
-        .expect(0)
-        .json();
+    let report = network.ok("verify node1 --genesis genesis.toml");
     let (height, tip) = (text(&report["height"]), text(&report["tip"]));
     let expect = |block: &str| network.quipu(&["verify", "node1", "--genesis", "genesis.toml", "--expect", block]);
     expect(&format!("{height}:{tip}")).expect(0);

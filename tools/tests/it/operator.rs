@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::run::network::{Network, listed};
-use crate::run::text;
+use crate::run::{text, words};
 
 /// What `doctor` says of a node, by check, and its exit code.
 fn examined(network: &Network, node: &str, code: i32) -> Vec<(String, String, Value)> {
@@ -82,17 +82,7 @@ fn a_state_is_carried_over_into_a_new_network() {
     let entries = scanned["entries"].as_array().unwrap().iter();
     let lines: Vec<String> = entries.map(Value::to_string).collect();
     std::fs::write(next.path("state.ndjson"), lines.join("\n")).unwrap();
-    let import = [
-        "tx",
-        "import",
-        "state.ndjson",
-        "--key",
-        "key",
-        "--value",
-        "value",
-        "--wait",
-        "certified",
-    ];
+    let import = words("tx import state.ndjson --key key --value value --wait certified");
     assert_eq!(next.quipu(&import).expect(0).json()["applied"], "2");
     for key in ["colour", "a \"key\""] {
         let value = |network: &Network| network.quipu(&["get", key]).expect(0).json()["value"].clone();

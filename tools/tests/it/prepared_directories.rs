@@ -172,16 +172,7 @@ fn a_failed_or_killed_attempt_does_not_block_the_next(network: &Network) {
 
 fn a_leftover_temporary_file_blocks_neither_a_signature_nor_a_start(network: &Network) {
     network.quipu(&["key", "generate", "guest.key"]).expect(0);
-    let add = [
-        "member",
-        "add",
-        "guest",
-        "guest.key",
-        "--role",
-        "writer",
-        "--sign",
-        "add",
-    ];
+    let add = crate::run::words("member add guest guest.key --role writer --sign add");
     network.quipu(&add).expect(0);
     network.write("add.new", "left over");
     network.quipu(&["request", "sign", "add"]).expect(0);

@@ -1,8 +1,6 @@
 //! Who wrote what and when, on the command line and over HTTP.
 
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_crypto::key_file;
-use quipu_genesis::ceremony;
 use quipu_genesis::development::ORGANISATION;
 use quipu_genesis::text::write_time;
 use quipu_ledger::operation::{Condition, Operation};
@@ -58,16 +56,13 @@ impl Node {
 
     /// Returns a function that signs operations as the member `client`.
     fn signer(&self) -> impl Fn(Vec<Operation>) -> SignedTransaction {
-        let key = key_file::read(&self.network.path("client.key"), None).unwrap();
-        let genesis = ceremony::read_complete(&self.network.path("genesis.toml")).unwrap();
-        move |operations| {
-            fixture::signed_by(
-                &key,
-                genesis.network_id(),
-                clock::wall().plus(genesis.membership().parameters.max_lifetime_ms / 2),
-                operations,
-            )
-        }
+        let key = self.network.secret_key("client.key");
+        let genesis = self.network.genesis("");
+        let (network, lifetime) = (
+            genesis.network_id(),
+            genesis.membership().parameters.max_lifetime_ms / 2,
+        );
+        move |operations| fixture::signed_by(&key, network, clock::wall().plus(lifetime), operations)
     }
 
     fn submit(&self, transaction: &SignedTransaction) -> Value {
@@ -77,10 +72,6 @@ impl Node {
 
 fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Operation {
     put_bytes("default", &key.into(), &value.into())
-}
-
-fn require(key: &str, condition: Condition) -> Operation {
-    fixture::require("default", key, condition)
 }
 
 fn origin(object: &Value) -> Value {
@@ -97,7 +88,7 @@ fn write_under_changing_names(node: &Node) -> Vec<(Value, Value)> {
         change.split("; ").for_each(|line| drop(node.json(line)));
         let outcome = node.json(&format!("tx put parcel {name} --key {file}"));
         let block = node.get(&format!("/v1/blocks/{}", text(&outcome["height"])));
-        let sender = key_file::read(&node.network.path(file), None).unwrap().public();
+        let sender = node.network.secret_key(file).public();
         (outcome, json!([block["time"], sender.to_string(), name, ORGANISATION]))
     };
     for file in ["a.key", "b.key", "c.key"] {
@@ -190,11 +181,17 @@ fn transactions_are_found_and_described() {
 
 fn operations_are_listed_and_the_failed_one_is_named(node: &Node) {
     let sign = node.signer();
-    let mut operations = vec![put("a", "secret"), require("a", Condition::Value("secret".into()))];
+    let mut operations = vec![
+        put("a", "secret"),
+        fixture::require("default", "a", Condition::Value("secret".into())),
+    ];
     operations.extend((0..23).map(|number| put(format!("\x1b[2J\t{number}"), [0xff])));
     let applied = node.submit(&sign(operations));
     assert_eq!(applied.get("failed_operation"), Some(&Value::Null));
-    let failed = node.submit(&sign(vec![put("b", "1"), require("a", Condition::Absent)]));
+    let failed = node.submit(&sign(vec![
+        put("b", "1"),
+        fixture::require("default", "a", Condition::Absent),
+    ]));
     assert_eq!(failed["failed_operation"], "1");
 
     for (outcome, count) in [(&applied, 25), (&failed, 2)] {

@@ -5,8 +5,6 @@ use std::time::{Duration, Instant};
 use quipu_client::protocol::ResponseBody;
 use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::key::SecretKey;
-use quipu_crypto::key_file;
-use quipu_genesis::ceremony;
 use quipu_ledger::intent::{Decision, Intent, Leg, SignedIntent};
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::Name;
@@ -21,15 +19,13 @@ use crate::run::network::Network;
 #[test]
 fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
     let devnet = Network::up(1);
-    for line in [
+    devnet.ok_all(&[
         "network upgrade",
         "key generate reader.key",
         "member add reader reader.key",
-    ] {
-        devnet.ok(line);
-    }
-    let [reader, writer] = ["reader.key", "client.key"].map(|file| key_file::read(&devnet.path(file), None).unwrap());
-    let genesis = ceremony::read_complete(&devnet.path("genesis.toml")).unwrap();
+    ]);
+    let [reader, writer] = ["reader.key", "client.key"].map(|file| devnet.secret_key(file));
+    let genesis = devnet.genesis("");
     let (network, runtime) = (genesis.network_id(), quipu_client::transport::runtime().unwrap());
     let send = |key: &SecretKey, operations: Vec<Operation>| {
         let transaction = signed_by(key, network, clock::wall().plus(60_000), operations);

@@ -58,9 +58,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     // A denied voter cannot prevent a recovery by responding.
     let (dir, file) = (network.dir(), "city/node.toml");
     let config = std::fs::read_to_string(dir.join(file)).unwrap();
-    let key = quipu_crypto::key_file::read(&dir.join("acme/node.key"), None)
-        .unwrap()
-        .public();
+    let key = network.secret_key("acme/node.key").public();
     std::fs::write(dir.join(file), format!("deny = ['{key}']\n{config}")).unwrap();
     let refused = network.daemon(&["recover", "--dir", "city"]).expect(1);
     assert!(refused.err.contains("2 of 3 voters are available"), "{}", refused.err);
@@ -81,9 +79,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     let go_on = ["recover", "--dir", "city", "--signed", "go-on"];
     let refused = network.daemon(&go_on).expect(1);
     assert!(refused.err.contains("0 approvals, 2 are needed"), "{}", refused.err);
-    network
-        .quipu(&["request", "sign", "go-on", "--administrator", "acme.key"])
-        .expect(0);
+    network.run("request sign go-on --administrator acme.key").expect(0);
     let refused = network.daemon(&go_on).expect(1);
     assert!(refused.err.contains("1 approvals, 2 are needed"), "{}", refused.err);
     let signed = network.quipu(&["request", "sign", "go-on", "--administrator", "city.key"]);

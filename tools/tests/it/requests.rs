@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::organisations::Network;
 use crate::run::network::listed;
-use crate::run::text;
+use crate::run::{text, words};
 
 const BOTH: [&str; 4] = ["--administrator", "acme.key", "--administrator", "bank.key"];
 
@@ -39,16 +39,7 @@ fn members_come_change_their_keys_and_go_as_enough_administrators_sign(network: 
     for key in ["guest.key", "next.key"] {
         network.quipu(&["key", "generate", key]).expect(0);
     }
-    let add = [
-        "member",
-        "add",
-        "guest",
-        "guest.key",
-        "--role",
-        "writer",
-        "--sign",
-        "add",
-    ];
+    let add = words("member add guest guest.key --role writer --sign add");
     network
         .quipu(&[&add[..], &["--administrator", "acme.key"]].concat())
         .expect(0);

@@ -89,14 +89,12 @@ mod full_tier {
             "backup restore {backup} spare --name spare --genesis genesis.toml --address {address}"
         ));
         let _spare = daemon::start(network.dir(), "spare");
-        for line in [
+        network.ok_all(&[
             "node add spare/node.pub.toml",
             "node promote spare",
             "node remove node1",
             "network stop node1",
-        ] {
-            network.ok(line);
-        }
+        ]);
         let contact = format!("--contact {}@{address}", text(&spare["key"]));
         let run = |line: &str| network.run(&format!("{line} {contact}"));
         enforces(&run);

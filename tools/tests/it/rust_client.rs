@@ -9,8 +9,6 @@ use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quipu_client::crypto::id::TimeMs;
-use quipu_client::crypto::key_file;
-use quipu_client::genesis::ceremony;
 use quipu_client::ledger::asset::{
     Account, AccountStatus, Amount, AssetAction, FreezeScope, InstructionId, Payment, RecordKey, StatementFilter,
 };
@@ -21,7 +19,7 @@ use quipu_client::ledger::result::Outcome;
 use quipu_client::{Applied, Asset, Client, ClientSettings, KnownNetwork, ReadOptions, WriteError, Writer};
 use rustix::process::Signal;
 
-use crate::generated::names::{hold_action, put_bytes, require_bytes, void_action};
+use crate::generated::names::{hold_action, instruction_of, name, put_bytes, require_bytes, void_action};
 use crate::load::{connect, put};
 use crate::packages::assets;
 use crate::run::network::{Network, signal};
@@ -51,8 +49,8 @@ async fn writes_a_key_and_reads_it_back(network: &Network) {
 
 async fn distinguishes_an_unknown_outcome_from_a_transaction_that_was_not_accepted(network: &Network) {
     let node = &network.status()[0];
-    let genesis = ceremony::read_complete(&network.path("genesis.toml")).unwrap();
-    let secret = key_file::read(&network.path("client.key"), None).unwrap();
+    let genesis = network.genesis("");
+    let secret = network.secret_key("client.key");
     let connect = || Client::for_network(KnownNetwork::new(genesis.block()), &secret, ClientSettings::default());
     let put = |namespace| {
         let put = put_bytes(namespace, b"key", b"value");
@@ -114,7 +112,6 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
     network.ok("namespace add cash --policy assets --controls --writers everyone");
     network.ok("asset define EUR --decimals 0 --namespace cash");
     let (client, writer) = connect(&network.path("genesis.toml"), &network.path("client.key"));
-    let name = |text: &str| Name::new(text).unwrap();
     let cash = client.assets(&Namespace::new("cash").unwrap(), TIMEOUT).await;
     let (cash, euro) = (cash.unwrap().unwrap(), name("EUR"));
     assert!(cash.has_controls().await.unwrap());
@@ -137,10 +134,7 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
         make(opened, AssetAction::Open(account(opened))).await;
     }
     make("sale", AssetAction::Transfer(payment("client", "client/a", 10))).await;
-    let sale = InstructionId {
-        owner: account("client").owner,
-        id: name("sale"),
-    };
+    let sale = instruction_of(account("client").owner, "sale");
     let refund = AssetAction::Refund {
         original: sale.clone(),
         payment: payment("client/a", "client", 3),
@@ -198,7 +192,6 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
 pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
     let connect = |key| connect(&dir.join("net/genesis.toml"), &dir.join(key));
     let ((client, alice), (_, bob)) = (connect("alice.key"), connect("bob.key"));
-    let name = |text: &str| Name::new(text).unwrap();
     let cash = client.assets(&Namespace::new("cash").unwrap(), TIMEOUT).await;
     let cash = cash.unwrap().unwrap();
     assert_eq!(cash.asset(&name("undefined")).await.unwrap(), None);
@@ -258,7 +251,6 @@ pub(crate) async fn repeat_payments(dir: &Path, tag: &str) {
 
 /// The payer takes back a hold, which it can do only after the deadline.
 async fn void_an_expired_hold(payer: &Writer, asset: &Asset, payment: Payment) {
-    let name = |text: &str| Name::new(text).unwrap();
     let mut lifetime = Duration::from_millis(250);
     loop {
         let deadline = SystemTime::now().duration_since(UNIX_EPOCH).unwrap() + lifetime;

@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use quipu_client::linked::{Ledger, Ledgers, Phase};
 use quipu_crypto::id::TimeMs;
-use quipu_ledger::asset::{Account, RecordKey};
+use quipu_ledger::asset::RecordKey;
 use quipu_ledger::codec;
 use quipu_ledger::intent::{Intent, Leg, SignedIntent};
-use quipu_ledger::operation::{Condition, Namespace, Operation};
-use quipu_ledger::policy::{Name, Owner, Policy};
+use quipu_ledger::operation::Condition;
+use quipu_ledger::policy::{Name, Owner};
 use quipu_ledger::shard::stored_key;
 use serde_json::{Value, json};
 
-use crate::generated::names::put_bytes;
+use crate::generated::names::{put_bytes, require_bytes, with_label};
 use crate::load;
 use crate::run::network::Network;
 use crate::run::{assert_has, text};
@@ -320,15 +320,13 @@ fn an_import_loses_nothing_while_buckets_move_and_history_follows_the_keys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
     let net = Sharded(Network::sharded(3));
-    for line in [
+    net.ok_all(&[
         "namespace add notes --policy owned --writers everyone",
         "namespace add cash --policy assets --writers everyone",
         "asset define EUR --decimals 0 --namespace cash",
         "asset open client/till --asset EUR --namespace cash",
         "tx put n 0 --namespace notes",
-    ] {
-        net.ok(line);
-    }
+    ]);
     let keys = net.fill();
     let (far, absent) = (&keys["shard2"][0], &keys["shard2"][1]);
     net.ok(&format!("tx delete {absent}"));
@@ -341,15 +339,9 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
         operations,
     };
     let stored = [far, absent].map(|key| put("default", stored_key(key.as_bytes())));
-    let till = Account {
-        owner: Owner::Member(Name::new("client").unwrap()),
-        label: Some(Name::new("till").unwrap()),
-    };
-    let balance = Operation::Require {
-        namespace: Policy::Assets.companion(&Namespace::new("cash").unwrap()).unwrap(),
-        key: codec::encode(&RecordKey::Account(till, Name::new("EUR").unwrap())),
-        condition: Condition::Present,
-    };
+    let till = with_label(Owner::Member(Name::new("client").unwrap()), "till");
+    let record = RecordKey::Account(till, Name::new("EUR").unwrap());
+    let balance = require_bytes("cash.balance", &codec::encode(&record), Condition::Present);
     let mut signed = SignedIntent::new(Intent {
         nonce: [0; 16],
         deadline: TimeMs(quipu_node::clock::wall().get() + 600_000),

@@ -8,7 +8,6 @@ use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_client::protocol::RequestBody;
 use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::hash::{Context, Hasher};
-use quipu_crypto::key_file;
 use quipu_ledger::backup::{BackupManifest, FileRecord, MANIFEST_FILE};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
@@ -190,7 +189,7 @@ fn a_chain_that_once_listed_the_system_namespace_is_not_upgradable() {
     let mut file = RequestFile::read_bundle(&network.path("change")).unwrap();
     let namespaces = &mut file.signed.change.as_mut().unwrap().request.membership.namespaces;
     namespaces.last_mut().unwrap().name = system_namespace();
-    let administrator = key_file::read(&network.path("administrator.key"), None).unwrap();
+    let administrator = network.secret_key("administrator.key");
     file.signed.approve("development", &administrator);
     let request = codec::encode(file.signed.change.as_ref().unwrap());
     let (runtime, timeout) = (tokio::runtime::Runtime::new().unwrap(), Duration::from_secs(60));
@@ -217,7 +216,7 @@ fn a_chain_that_once_listed_the_system_namespace_is_not_upgradable() {
 
 /// The block after `blocks`, with an approved upgrade to a level that does not exist yet.
 pub(crate) fn later_upgrade(network: &run::network::Network, blocks: &[Block]) -> Block {
-    let key = |file: &str| key_file::read(&network.path(file), None).unwrap();
+    let key = |file: &str| network.secret_key(file);
     let genesis = ChainTip::genesis(&blocks[0]).unwrap();
     let tip = blocks[1..]
         .iter()

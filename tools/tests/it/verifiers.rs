@@ -1,28 +1,13 @@
 //! The independent verifier, `tools/verifiers/verify.py`, run on the output of a real network.
 
-use std::path::Path;
-use std::process::Command;
-
 use quipu_testkit::files::edit;
 
 use crate::lie;
 use crate::run::network::Network;
+use crate::run::text;
 use crate::run::web::python_is_there;
-use crate::run::{CommandOutput, said, text};
 
 impl Network {
-    /// What the other program says of a file.
-    pub(crate) fn verify_py(&self, words: &[&str]) -> CommandOutput {
-        let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("verifiers/verify.py");
-        let mut python = Command::new("python3");
-        python
-            .arg("-B")
-            .arg(program)
-            .args(words)
-            .args(["--genesis", "genesis.toml"]);
-        said(python.current_dir(self.dir()))
-    }
-
     /// Changes single bytes all over a file: each time it must be refused, in words.
     fn expect_every_change_found(&self, kind: &str, file: &str, changes: usize) {
         let bytes = std::fs::read(self.path(file)).unwrap();
@@ -82,9 +67,7 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
     network.write("many.ndjson", many);
     network.quipu(&["tx", "import", "many.ndjson", "--key", "id"]).expect(0);
     network.quipu(&["node", "remove", "node3"]).expect(0);
-    network
-        .quipu(&["tx", "put", "colour", "green", "--wait", "certified"])
-        .expect(0);
+    network.run("tx put colour green --wait certified").expect(0);
     let receipt = |id: &str, more: &[&str]| {
         network
             .quipu(&[&["receipt", "get", id, "--out"], more].concat())

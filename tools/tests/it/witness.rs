@@ -58,11 +58,10 @@ fn fails(net: &Network, line: &str, exit: i32, code: &str) -> String {
 #[track_caller]
 fn wait_for_gauge(net: &Network, name: &str, witness: &str, is_wanted: impl Fn(u64) -> bool) {
     let address = net.read_text("feeder/address");
-    let prefix = format!("quipu_feeder_{name}{{witness=\"{witness}\"}} ");
-    wait_for(&prefix, || {
-        let page = http::get(&address, "/metrics").text();
-        let value = page.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap();
-        is_wanted(value.parse().unwrap()).then_some(()).ok_or(page)
+    let series = format!("quipu_feeder_{name}{{witness=\"{witness}\"}}");
+    wait_for(&series, || {
+        let value = http::get(&address, "/metrics").metric(&series);
+        is_wanted(value).then_some(()).ok_or(value)
     });
 }
 

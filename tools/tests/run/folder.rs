@@ -2,6 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use quipu_crypto::key::SecretKey;
+use quipu_crypto::key_file;
+use quipu_genesis::{Genesis, ceremony};
+
+use super::{CommandOutput, said};
 
 /// A temporary folder, which is removed on drop. File names are relative to it.
 pub(crate) struct Folder(tempfile::TempDir);
@@ -32,6 +39,25 @@ impl Folder {
     #[track_caller]
     pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         fs::write(self.path(name), content).unwrap();
+    }
+
+    #[track_caller]
+    pub(crate) fn secret_key(&self, file: &str) -> SecretKey {
+        key_file::read(&self.path(file), None).unwrap()
+    }
+
+    /// Reads `genesis.toml` in the subfolder `dir`.
+    #[track_caller]
+    pub(crate) fn genesis(&self, dir: &str) -> Genesis {
+        ceremony::read_complete(&self.path(dir).join("genesis.toml")).unwrap()
+    }
+
+    /// Runs the independent verifier here.
+    pub(crate) fn verify_py(&self, words: &[&str]) -> CommandOutput {
+        let program = Path::new(env!("CARGO_MANIFEST_DIR")).join("verifiers/verify.py");
+        let mut python = Command::new("python3");
+        python.arg("-B").arg(program).args(words).current_dir(self.dir());
+        said(python.args(["--genesis", "genesis.toml"]))
     }
 
     /// Rewrites the configuration of the node in the subfolder `node`.

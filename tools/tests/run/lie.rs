@@ -1,19 +1,18 @@
 //! Evidence of misbehaviour against a node of a real network, signed with that node's key.
-#![allow(clippy::unwrap_used, reason = "test code: a panic is a finding")]
 
 use std::path::Path;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key_file;
-use quipu_fixtures::fixture::commit_statement;
+use quipu_fixtures::fixture::certificate;
 use quipu_genesis::ceremony;
 use quipu_ledger::block::{BlockKind, ExecutionCommitment, HEADER_VERSION, Header};
 use quipu_ledger::certificate::CommitStatement;
 use quipu_ledger::codec;
 use quipu_ledger::evidence::{Evidence, HALT_PROOF_VERSION, HaltProof, LocalClaim, Misbehaviour};
 use quipu_ledger::receipt::{Certification, CertifiedHeader, MembershipAnchor};
-use quipu_ledger::vote::{EngineId, SignatureEntry};
+use quipu_ledger::vote::EngineId;
 
 fn network_id(folder: &Path) -> NetworkId {
     ceremony::read_complete(&folder.join("genesis.toml"))
@@ -58,21 +57,16 @@ pub(crate) fn overruled(folder: &Path) -> Vec<u8> {
         certificate: Hash::ZERO,
         chain_root: Hash::ZERO,
     };
-    let statement = commit_statement(&header, header.term);
-    let signature = |slot: u32| {
+    let signer = |slot: u32| {
         let key = key_file::read(&folder.join(format!("node{slot}/node.key")), None).unwrap();
-        SignatureEntry {
-            slot: Slot(slot),
-            outgoing: false,
-            signature: key.sign(&statement.digest()),
-        }
+        (slot, false, key)
     };
     let certified = CertifiedHeader {
         footing: MembershipAnchor {
             header: codec::encode(&header),
             path: Vec::new(),
         },
-        certificate: statement.certified_by(vec![signature(2), signature(3)]),
+        certificate: certificate(&header, header.term, &[signer(2), signer(3)]),
         roll: None,
     };
     let overruled = HaltProof {

@@ -50,6 +50,15 @@ impl Network {
         network
     }
 
+    /// Ledgers of one node in subfolders, with the same keys. They have never run, and can be restarted.
+    pub(crate) fn ledgers(names: &[&str]) -> Self {
+        let network = Self::none();
+        for name in names {
+            create_ledger(&network.path(name), name, 1, &[network.dir(), &network.path(name)]);
+        }
+        network
+    }
+
     /// A folder with nothing in it.
     pub(crate) fn none() -> Self {
         Self(Folder::new())
@@ -82,6 +91,14 @@ impl Network {
     #[track_caller]
     pub(crate) fn ok(&self, line: &str) -> Value {
         self.run(line).expect(0).json()
+    }
+
+    /// Runs commands one after the other. Each must succeed.
+    #[track_caller]
+    pub(crate) fn ok_all(&self, lines: &[&str]) {
+        for line in lines {
+            self.ok(line);
+        }
     }
 
     /// Builds a `quipu` command for this network, with JSON output.

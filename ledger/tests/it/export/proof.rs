@@ -17,6 +17,7 @@ use quipu_ledger::verify::{self, FindingLocation, Level, VerifyError, VerifyOpti
 use super::fixture::filled::{CERTIFIED, EXECUTED};
 use super::fixture::raw::original;
 use super::{few, fixture, records, sound, write};
+use crate::fixture::raw::at_level;
 
 fn verify_by(genesis: &Block, input: impl Read) -> Result<VerifyReport, VerifyError> {
     quipu_ledger::transfer::verify((input, 0), genesis, VerifyOptions::default(), &mut |_| {})
@@ -40,10 +41,7 @@ fn wrong(genesis: &Block, bytes: &[u8]) -> Option<&'static str> {
 }
 
 fn wrong_in(level: Level, genesis: &Block, bytes: &[u8]) -> Option<&'static str> {
-    let options = VerifyOptions {
-        level,
-        ..VerifyOptions::default()
-    };
+    let options = at_level(level);
     match quipu_ledger::transfer::verify((bytes, 0), genesis, options, &mut |_| {}) {
         Ok(report) => report.findings.first().map(|finding| finding.kind),
         Err(VerifyError::Export(_)) => Some("no export"),

@@ -1,7 +1,7 @@
 //! When a ledger prepares or refuses an intent, and what its locks prevent.
 
 use quipu_fixtures::linked::{FUNDS, Ledger, SPREAD, intent, leg, pay, signed, swap};
-use quipu_ledger::asset::{Account, AssetAction, RecordKey};
+use quipu_ledger::asset::{AssetAction, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{GovernanceAction, SYSTEM_NAMESPACE};
 use quipu_ledger::intent::{Intent, IntentError, IntentStatus, SignedIntent};
@@ -15,7 +15,7 @@ use quipu_ledger::step::Step;
 use crate::fixture::{self, delete, put, require};
 use crate::generated::chain::{grant, instruct};
 use crate::generated::names::*;
-use crate::generated::names::{hold_action, post_action, require_bytes};
+use crate::generated::names::{hold_action, member, post_action, require_bytes, with_label};
 
 /// An intent in which `signer` alone performs `operations` on `ledger`, and which `home` decides.
 fn alone(ledger: &Ledger, home: &Ledger, signer: u8, operations: impl Into<Vec<Operation>>) -> SignedIntent {
@@ -122,10 +122,7 @@ fn locks_stop_every_write_that_could_make_the_commit_fail() {
     ];
     let signed = intent(&home, [leg(&ledger, ALICE, operations), leg(&ledger, BOB, [])]);
     assert_eq!(ledger.prepare(&signed), Ok(()));
-    let labelled = Account {
-        label: Some(name("new")),
-        ..account("alice")
-    };
+    let labelled = with_label(member("alice"), "new");
     let writes = [
         (ALICE, pay("other", "alice", "carol", 1)),
         (CAROL, pay("other", "carol", "bob", 1)),

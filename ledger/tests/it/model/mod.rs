@@ -2,7 +2,6 @@
 //! transaction.
 //!
 //! It shares only types with `execute`, and never prunes: a duplicate is any id that was seen before it expired.
-#![allow(dead_code, missing_docs, unreachable_pub)] // each test target uses its own part
 
 mod journal;
 

@@ -6,7 +6,7 @@
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_fixtures::linked::Ledger;
-use quipu_ledger::asset::{self, Account, AccountStatus, Amount, AssetAction, Instruction, Payment, RecordKey};
+use quipu_ledger::asset::{self, AccountStatus, Amount, AssetAction, Instruction, Payment, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::governance::{GovernanceAction, GovernanceRequest, Level};
 use quipu_ledger::operation::{Condition, Operation};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::generated::chain::{encoded, instruct};
 use crate::generated::level_4::*;
 use crate::generated::names::*;
-use crate::generated::names::{issued_by, require_bytes};
+use crate::generated::names::{issued_by, member, require_bytes, with_label};
 use crate::policies::spec_vectors::{MAX_AMOUNT, assert_unchanged, assert_verifier_agrees, example, reading, rejected};
 use crate::policies::store_chain::instruction_id;
 
@@ -129,10 +129,7 @@ fn malformed() -> Vec<Value> {
 /// Instructions in which every name has the greatest length and needs quotes. The refund is the longest of all.
 fn with_long_names() -> Vec<Operation> {
     let long = format!("{:\"<64}", "x, ordered by the issuer\n");
-    let labelled = || Account {
-        label: Some(name(&long)),
-        ..account(&long)
-    };
+    let labelled = || with_label(member(&long), &long);
     let (original, amount) = (instruction_id(&long, &long), Amount::MAX);
     let actions = [
         AssetAction::Refund {

@@ -18,7 +18,9 @@ use super::chain::{ALICE, BOB, CAROL, Chain, account, name, namespace, payment, 
 use super::store_chain::instruct;
 use crate::fixture::{delete, put};
 use crate::generated::maps::Maps;
-use crate::generated::names::{balance_key, hold_action, issued_by, post_action, require_bytes, void_action};
+use crate::generated::names::{
+    balance_key, hold_action, issued_by, member, post_action, require_bytes, void_action, with_label,
+};
 
 /// The available and held amounts of Alice, Bob and Carol.
 fn balances(chain: &Chain) -> [(i128, i128); 3] {
@@ -151,10 +153,7 @@ fn a_hold_is_posted_only_before_its_deadline_and_voided_by_others_only_from_then
 #[test]
 fn a_hold_cannot_be_posted_from_another_account_of_its_owner() {
     let mut chain = bank();
-    let savings = Account {
-        label: Some(name("savings")),
-        ..account("alice")
-    };
+    let savings = with_label(member("alice"), "savings");
     let payment = Payment {
         to: savings.clone(),
         ..payment("alice", "alice", 30)

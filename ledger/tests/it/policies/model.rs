@@ -15,7 +15,7 @@ use quipu_ledger::policy::{Detail, Name, Owner};
 
 use super::chain::{CAROL, Chain, Verdict, member, name, namespace, refused_at};
 use crate::generated::level_4::{NEW_DETAILS, random_action};
-use crate::generated::names::hold_action;
+use crate::generated::names::{hold_action, instruction_of};
 
 /// What the model knows. It has no balances: they are sums over the postings and the holds.
 #[derive(Clone, Default)]
@@ -415,13 +415,7 @@ fn build(books: &Books, chain: &Chain, choices: Choices) -> (InstructionId, Inst
     } else {
         actor(&action).unwrap_or(sender)
     };
-    (
-        InstructionId {
-            owner,
-            id: name(&id.to_string()),
-        },
-        Instruction { asset, action },
-    )
+    (instruction_of(owner, &id.to_string()), Instruction { asset, action })
 }
 
 /// A block's transactions: for each, the choice of its sender and the choices for its instructions.

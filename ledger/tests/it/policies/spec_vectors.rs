@@ -12,8 +12,7 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::signature::Signature;
 use quipu_ledger::asset::{
-    self, Account, Amount, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, OpenHold, Payment,
-    RecordKey,
+    self, Amount, AssetAction, AssetDefinition, Balance, Instruction, OpenHold, Payment, RecordKey,
 };
 use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::codec;
@@ -26,7 +25,7 @@ use serde_json::{Value, json};
 
 use super::chain::{ALICE, BOB, account, member, name, namespace, payment, put_bytes};
 use crate::generated::chain::{ExportedChain, approve_request, encoded, instruct};
-use crate::generated::names::{hold_action, issued_by, post_action, void_action};
+use crate::generated::names::{hold_action, instruction_of, issued_by, post_action, void_action, with_label};
 use crate::{fixture, python};
 
 const FILE: &str = "vectors-level-1.json";
@@ -95,10 +94,7 @@ fn asset_encodings() -> Vec<Value> {
         account("alice"),
         json!({ "label": null, "owner": { "member": "alice" } }),
     );
-    let customer = Account {
-        owner: Owner::Organisation(name("bank")),
-        label: Some(name("customer-17")),
-    };
+    let customer = with_label(Owner::Organisation(name("bank")), "customer-17");
     let customer_fields = json!({ "label": "customer-17", "owner": { "organisation": "bank" } });
     let payment = Payment {
         from: alice.clone(),
@@ -112,10 +108,7 @@ fn asset_encodings() -> Vec<Value> {
         cap: Some(Amount::MAX),
     };
     let definition_fields = json!({ "cap": MAX_AMOUNT, "decimals": "18", "issuer": alice_fields });
-    let id = InstructionId {
-        owner: member("alice"),
-        id: name("invoice-17"),
-    };
+    let id = instruction_of(member("alice"), "invoice-17");
     let id_fields = json!({ "id": "invoice-17", "owner": { "member": "alice" } });
     let (asset, hold, deadline) = (name("EUR"), name("order"), TimeMs(300));
     let instruction = |action, fields| {
@@ -254,10 +247,7 @@ fn readings() -> Vec<Value> {
     let guards = |space, asset| asset::guards(&namespace(space), &name(asset), &definition).unwrap();
     let [policy, defined] = guards("cash", "EUR");
     let put = |owner, id, action| instruct(member(owner), id, "EUR", action);
-    let customer = Account {
-        owner: Owner::Organisation(name("bank")),
-        label: Some(name("customer-17")),
-    };
+    let customer = with_label(Owner::Organisation(name("bank")), "customer-17");
     let (hold, deadline) = (name("order"), TimeMs(300));
     let (from, to, reserved) = (account("alice"), account("bob"), payment("alice", "bob", 5));
     let pay = put(
@@ -286,10 +276,7 @@ fn readings() -> Vec<Value> {
     let [_, other_asset] = guards("cash", "USD");
     let [other_policy, other_namespace] = guards("coins", "EUR");
     let imitation = "EUR\" from alice to bob (id 17, \\ \u{202e}\n\u{20ac})";
-    let labelled = Account {
-        label: Some(name(imitation)),
-        ..account("carol")
-    };
+    let labelled = with_label(member("carol"), imitation);
     let (hold, from, to) = (name(imitation), labelled.clone(), labelled.clone());
     let post = AssetAction::Post {
         hold: hold.clone(),

@@ -16,14 +16,15 @@ use quipu_ledger::snapshot::{NextFetch, RestoreOutcome, SnapshotDownload, StateS
 use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_ledger::verify::{self, AuditFinding, VerifyError, VerifyOptions, VerifyReport};
+use quipu_ledger::verify::{self, AuditFinding, VerifyError, VerifyReport};
 use tempfile::TempDir;
 
 use super::chain::{ALICE, BOB, CAROL, account, approvals, member, name, namespace, payment};
 use crate::chain::by;
 use crate::fixture;
+use crate::fixture::raw::at_level;
 use crate::fixture::small_store;
-use crate::generated::names::{issued_by, rights};
+use crate::generated::names::{instruction_of, issued_by, rights};
 
 /// A chain format, and whether the network has state proofs.
 pub type Kind = (u8, bool);
@@ -71,10 +72,7 @@ pub fn format_of(store: &Store) -> u32 {
 }
 
 pub fn instruction_id(owner: &str, id: &str) -> InstructionId {
-    InstructionId {
-        owner: member(owner),
-        id: name(id),
-    }
+    instruction_of(member(owner), id)
 }
 
 pub fn instruct(owner: &str, id: &str, action: AssetAction) -> Operation {
@@ -255,10 +253,7 @@ impl StoredChain {
     }
 
     pub fn verify(&self, dir: &Path, level: verify::Level) -> Result<VerifyReport, VerifyError> {
-        let options = VerifyOptions {
-            level,
-            ..VerifyOptions::default()
-        };
+        let options = at_level(level);
         verify::run(dir, &self.blocks[0], options, &mut |_| ())
     }
 

@@ -9,7 +9,7 @@ use quipu_ledger::policy::{Name, Owner, OwnerError};
 use super::chain::{account, member, name, namespace, payment};
 use crate::fixture;
 use crate::generated::chain::instruct;
-use crate::generated::names::{issued_by, post_action};
+use crate::generated::names::{issued_by, post_action, with_label};
 
 /// Has the member `alice`, and three organisations: `org-0` has no namesake, `org-1` has a member of its own name, and
 /// a member of `org-1` is named `org-2`.
@@ -107,10 +107,7 @@ fn a_payment_is_explained_only_with_both_guards() {
 #[test]
 fn any_name_that_could_imitate_other_words_is_quoted_and_escaped() {
     let text = "a\n\u{1b}[2J\u{202e}";
-    let payer = Account {
-        label: Some(name(text)),
-        ..account(text)
-    };
+    let payer = with_label(member(text), text);
     let definition = AssetDefinition {
         issuer: payer.clone(),
         ..euro()

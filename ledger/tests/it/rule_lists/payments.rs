@@ -2,7 +2,7 @@
 
 use quipu_crypto::id::TimeMs;
 use quipu_fixtures::linked::{FUNDS, Ledger, declare, intent, leg, pay, rule, set_rules};
-use quipu_ledger::asset::{Account, Amount, AssetAction, AssetDefinition, RecordKey};
+use quipu_ledger::asset::{Amount, AssetAction, AssetDefinition, RecordKey};
 use quipu_ledger::codec;
 use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::operation::Condition;
@@ -16,7 +16,7 @@ use crate::fixture::put;
 use crate::generated::chain::instruct;
 use crate::generated::level_4::*;
 use crate::generated::names::*;
-use crate::generated::names::{hold_action, post_action, void_action};
+use crate::generated::names::{hold_action, post_action, void_action, with_label};
 
 fn hold(units: u128) -> AssetAction {
     hold_action(payment("alice", "bob", units), TimeMs(u64::MAX))
@@ -71,10 +71,7 @@ fn a_rule_sees_exactly_the_fields_of_each_action() {
     ledger.enforce("cash", check);
     let [alice, bob, carol] =
         ["alice", "bob", "carol"].map(|of| json!({ "owner": format!("member:{of}"), "label": null }));
-    let fees = Account {
-        owner: Owner::Organisation(name("org-1")),
-        label: Some(name("fees")),
-    };
+    let fees = with_label(Owner::Organisation(name("org-1")), "fees");
     let of_fees = json!({ "account": { "owner": "organisation:org-1", "label": "fees" } });
     let definition = AssetDefinition {
         issuer: account("bob"),

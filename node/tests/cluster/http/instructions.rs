@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use quipu_ledger::asset::{self, AssetAction, AssetDefinition, Instruction};
-use quipu_ledger::membership::{Grant, NamespaceRights, Node, NodeRole};
+use quipu_ledger::membership::{Grant, NamespaceRights};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Policy;
 use quipu_node::api::http::instructions_json;
@@ -175,15 +175,7 @@ fn a_node_that_joined_from_a_snapshot_omits_only_what_it_has_not_executed() {
     bank.runtime.block_on(bank.governor.change_membership(|membership| {
         let slot = membership.next_slot;
         membership.next_slot = slot.next();
-        membership.nodes.push(Node {
-            slot,
-            name: file.name.clone(),
-            organisation: membership.nodes[0].organisation.clone(),
-            key: file.key,
-            incarnation: file.incarnation,
-            address: file.address.clone(),
-            role: NodeRole::Learner,
-        });
+        membership.nodes.push(crate::snapshot::learner(membership, slot, &file));
     }));
     bank.served.network.launch(1);
     let path = format!("/v1/transactions/{}", text(&refused["id"]));

@@ -14,7 +14,7 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::Served;
-use super::processes::Processes;
+use crate::processes::Processes;
 
 const SECRET: &str = "a token that only this test knows";
 
@@ -90,23 +90,8 @@ fn with_tokens_nothing_of_the_ledger_is_told_without_one() {
 /// Makes a certificate for `localhost` in a node's directory.
 pub(super) fn certify(dir: &Path) {
     let made = Command::new("openssl")
-        .args([
-            "req",
-            "-x509",
-            "-newkey",
-            "ec",
-            "-pkeyopt",
-            "ec_paramgen_curve:prime256v1",
-            "-nodes",
-        ])
-        .args([
-            "-days",
-            "2",
-            "-subj",
-            "/CN=localhost",
-            "-addext",
-            "subjectAltName=DNS:localhost",
-        ])
+        .args("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes".split(' '))
+        .args("-days 2 -subj /CN=localhost -addext subjectAltName=DNS:localhost".split(' '))
         // One that could sign others is not taken for a server's.
         .args(["-addext", "basicConstraints=critical,CA:FALSE"])
         .args(["-keyout", "http.key", "-out", "http.pem"])

@@ -369,10 +369,8 @@ impl Processes {
     pub(crate) fn client_to(&self, settings: ClientSettings, address: impl Fn(usize, &str) -> String) -> Client {
         let nodes = self.genesis.membership().nodes.iter().enumerate();
         let endpoints = nodes.map(|(index, node)| Endpoint {
-            slot: node.slot,
-            name: node.name.clone(),
             address: address(index, &node.address),
-            key: node.key,
+            ..node.into()
         });
         let endpoints = endpoints.collect();
         Client::new(endpoints, &self.client_key, settings).unwrap()

@@ -14,7 +14,7 @@ use quipu_crypto::key::SecretKey;
 use quipu_genesis::NodeFile;
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
-use quipu_ledger::membership::{Node, NodeRole};
+use quipu_ledger::membership::{Membership, Node, NodeRole};
 use quipu_ledger::sync::SignedManifest;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::{self, SnapshotVerdict};
@@ -113,21 +113,26 @@ pub(crate) async fn add(network: &Processes, client: &Client, file: &NodeFile) -
         membership.outgoing.clear();
         membership.next_slot = slot.next();
         membership.nodes.retain(|node| node.key != file.key);
-        membership.nodes.push(Node {
-            slot,
-            name: file.name.clone(),
-            organisation: membership.nodes[0].organisation.clone(),
-            key: file.key,
-            incarnation: file.incarnation,
-            address: file.address.clone(),
-            role: NodeRole::Learner,
-        });
+        membership.nodes.push(learner(&membership, slot, file));
         let request = codec::encode(&change_request::request(&in_force, membership, network.now()));
         Err(client
             .call(RequestBody::Change { request }, Duration::from_secs(1))
             .await)
     })
     .await
+}
+
+/// The entry of a new node in the first node's organisation.
+pub(crate) fn learner(membership: &Membership, slot: Slot, file: &NodeFile) -> Node {
+    Node {
+        slot,
+        name: file.name.clone(),
+        organisation: membership.nodes[0].organisation.clone(),
+        key: file.key,
+        incarnation: file.incarnation,
+        address: file.address.clone(),
+        role: NodeRole::Learner,
+    }
 }
 
 /// How a client reaches a node that is not in the genesis.

@@ -7,6 +7,7 @@ use quipu_consensus::block::Block as _;
 use quipu_consensus::message::{Append, Message};
 use quipu_crypto::id::{BlockId, Height, Term};
 use quipu_crypto::key::SecretKey;
+use quipu_crypto::signature::Signature;
 use quipu_fixtures::fixture::transactions_of;
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::certificate::{self, Certificate};
@@ -21,13 +22,31 @@ use quipu_node::validation::CommitSignature;
 use crate::cluster::Cluster;
 use crate::genesis::Founding;
 
+/// A voter's signature for `block`.
+pub(crate) fn signature_frame(block: BlockId, signature: Signature) -> PeerFrame {
+    let outgoing = false;
+    PeerFrame::Signed {
+        block,
+        outgoing,
+        signature,
+    }
+}
+
+/// An append of `blocks` after `previous`, which it reports as committed.
+pub(crate) fn append_after(previous: BlockId, term: Term, blocks: Vec<ChainBlock>) -> Append<ChainBlock> {
+    Append {
+        term,
+        previous,
+        blocks,
+        commit: previous,
+        read_token: 0,
+        sign_at: Height::ZERO,
+    }
+}
+
 /// The signature of `key` for the block that `tip` ends with, as `signer` sends it.
 fn signed(tip: &ChainTip, key: &SecretKey) -> PeerFrame {
-    PeerFrame::Signed {
-        block: tip.id(),
-        outgoing: false,
-        signature: key.sign(&CommitSignature::statement(tip).digest()),
-    }
+    signature_frame(tip.id(), key.sign(&CommitSignature::statement(tip).digest()))
 }
 
 /// A certificate as a node tells of it that has not its block at hand.
@@ -161,13 +180,12 @@ fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
     let PeerFrame::Signed { signature, block, .. } = own else {
         panic!()
     };
-    let of_genesis = PeerFrame::Signed {
-        block: ChainTip::genesis(&cluster.store(leader).block(Height::ZERO).unwrap().unwrap())
+    let of_genesis = signature_frame(
+        ChainTip::genesis(&cluster.store(leader).block(Height::ZERO).unwrap().unwrap())
             .unwrap()
             .id(),
-        outgoing: false,
         signature,
-    };
+    );
     assert!(matches!(cluster.shown(one, leader, of_genesis), FrameRoute::Faulty(_)));
     let as_outgoing = PeerFrame::Signed {
         block,
@@ -180,11 +198,7 @@ fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
         term: Term(99),
         ..block
     };
-    let unknown = PeerFrame::Signed {
-        block: unknown,
-        outgoing: false,
-        signature,
-    };
+    let unknown = signature_frame(unknown, signature);
     assert!(matches!(cluster.shown(one, leader, unknown), FrameRoute::Left));
 }
 
@@ -406,12 +420,9 @@ pub(crate) fn bringing(tip: &ChainTip, body: Body, key: &SecretKey) -> PeerFrame
 }
 
 pub(crate) fn appending(tip: &ChainTip, block: ChainBlock) -> PeerFrame {
-    PeerFrame::Engine(to_wire(Message::Append(Append {
-        term: block.id().term,
-        previous: tip.id(),
-        blocks: vec![block],
-        commit: tip.id(),
-        read_token: 0,
-        sign_at: Height::ZERO,
-    })))
+    PeerFrame::Engine(to_wire(Message::Append(append_after(
+        tip.id(),
+        block.id().term,
+        vec![block],
+    ))))
 }

@@ -169,7 +169,7 @@ fn only_the_private_scope_reaches_values_and_their_records() {
 #[test]
 fn values_are_exchanged_with_another_organisation_whose_members_cannot_use_the_identity() {
     let (network, mut gateway) = start();
-    for line in [
+    network.ok_all(&[
         "key generate bank.key",
         "key generate boss.key",
         "genesis organisation bank --administrator boss.key --out bank.toml",
@@ -178,9 +178,7 @@ fn values_are_exchanged_with_another_organisation_whose_members_cannot_use_the_i
         &format!("private init {BANK}"),
         &format!("private init --rotate {OURS}"),
         &format!("private put theirs --value-file bank.toml {BANK}"),
-    ] {
-        network.ok(line);
-    }
+    ]);
     let (theirs, offer) = ("/v1/private/deals/theirs", "/v1/private/deals/offer");
     assert_refused(&gateway.get(theirs), 403, "not_a_reader");
     assert_refused(&gateway.send("DELETE", theirs, &[], b""), 403, "not_owner");

@@ -109,7 +109,7 @@ fn apply(gateway: &Gateway, operations: &[Value]) -> Value {
 /// A network with something to find under most routes, and the outcome of its last transaction, a certified payment.
 fn populated() -> (Network, Gateway, Value) {
     let network = Network::up(1);
-    for line in [
+    network.ok_all(&[
         "namespace add cash --policy assets --writers everyone",
         "namespace add land --policy owned --writers everyone",
         "tx put key value",
@@ -117,9 +117,7 @@ fn populated() -> (Network, Gateway, Value) {
         "tx put --hex ff2f5c2b00 ff00",
         "asset define EUR --decimals 2 --namespace cash",
         "asset open client/shop --asset EUR --namespace cash",
-    ] {
-        network.ok(line);
-    }
+    ]);
     let gateway = start(&network, "");
     let issue = json!({"op": "issue", "namespace": "cash", "asset": "EUR", "amount": "1000000", "to": "client/shop", "id": "first"});
     let paid = apply(&gateway, &[issue]);

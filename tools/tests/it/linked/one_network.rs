@@ -10,24 +10,15 @@ use quipu_ledger::step::Step;
 use serde_json::{Value, json};
 
 use crate::run::Rows as _;
-use crate::run::network::{Network, create_ledger};
+use crate::run::network::Network;
 use crate::run::{assert_has, text};
 
 /// A timeout for commands that wait for a stopped shard. A running one responds well within it.
 const SHORT: &str = "--timeout 4s";
 
-/// Creates ledgers of one node with the same keys. Their ports are reserved, so they can be restarted.
-fn ledgers(names: &[&str]) -> Network {
-    let net = Network::none();
-    for name in names {
-        create_ledger(&net.path(name), name, 1, &[net.dir(), &net.path(name)]);
-    }
-    net
-}
-
 /// Two running shards, and the ledger `south`, which has not been started.
 fn two_shards(options: &str) -> Network {
-    let net = ledgers(&["shard1", "shard2", "south"]);
+    let net = Network::ledgers(&["shard1", "shard2", "south"]);
     net.ok(format!("network up --shards 2 --nodes 1 --detach {options}").trim());
     net
 }
@@ -41,9 +32,7 @@ fn stop(net: &Network, ledger: &str) {
 }
 
 fn id(net: &Network, ledger: &str) -> NetworkId {
-    quipu_genesis::ceremony::read_complete(&net.path(ledger).join("genesis.toml"))
-        .unwrap()
-        .network_id()
+    net.genesis(ledger).network_id()
 }
 
 /// A key that is on `before` among the two shards, and on `after` once `south` has been added.
@@ -118,7 +107,7 @@ fn governance_reaches_every_shard_or_says_that_it_has_not() {
 
 #[test]
 fn a_write_during_the_init_waits_and_does_not_block_it() {
-    let net = ledgers(&["shard1", "shard2", "south"]);
+    let net = Network::ledgers(&["shard1", "shard2", "south"]);
     start(&net, "shard1");
     start(&net, "shard2");
     let written = net.ok("shard init shard2 --network shard1 --sign requests");
@@ -232,7 +221,7 @@ mod full_tier {
     fn a_new_shard_inherits_what_is_current() {
         let net = two_shards("--engine paxos");
         start(&net, "south");
-        for line in [
+        net.ok_all(&[
             "key generate clerk.key",
             "key generate admin.key",
             "member add clerk clerk.key --role writer",
@@ -241,9 +230,7 @@ mod full_tier {
             "parameter set max_lifetime 7min",
             "organisation rotate development admin.key",
             "member revoke client --administrator admin.key --key clerk.key",
-        ] {
-            net.ok(line);
-        }
+        ]);
         let options = "--namespace notary --key clerk.key --administrator admin.key";
         let added = net.run_text(&format!("shard add {options}")).expect(0).err;
         assert!(!added.contains("differ"), "{added}");
@@ -288,7 +275,7 @@ mod full_tier {
     fn the_shards_of_another_namespace_are_changed_and_compared_too() {
         let net = two_shards("");
         start(&net, "south");
-        for line in [
+        net.ok_all(&[
             "namespace add orders --writers organisation:development",
             "namespace add orders --writers organisation:development --network south",
             "shard init south --namespace orders --network shard2",
@@ -297,9 +284,7 @@ mod full_tier {
             "genesis organisation bank --administrator bank.key --out bank.toml",
             "organisation add bank.toml",
             "member add clerk clerk.key --organisation bank --network south --this-shard",
-        ] {
-            net.ok(line);
-        }
+        ]);
         assert_eq!(
             net.run("member add clerk clerk.key").expect(1).error().0,
             "partial_change"

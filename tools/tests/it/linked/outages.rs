@@ -4,25 +4,23 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quipu_client::linked::{Ledger, Ledgers, LinkedError, Phase};
-use quipu_client::{Client, ClientSettings, KnownNetwork};
-use quipu_crypto::key_file;
+use quipu_client::linked::{Ledgers, LinkedError, Phase};
 use quipu_ledger::intent::IntentStatus;
 use quipu_testkit::{Process, http, reserve_address, wait_for, wait_until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::run::Rows as _;
-use crate::run::network::{Network, create_ledger, listed, signal};
+use crate::run::network::{Network, listed, signal};
 use crate::run::{number, text, words};
 
 const IMPORT: &str = "--network north tx import records.csv --key id --value value --save journal --resume";
 
 /// The running ledgers `north`, `east` and `south`, which have the same keys and no links.
 fn three_ledgers() -> Network {
-    let net = Network::none();
-    for name in ["north", "east", "south"] {
-        create_ledger(&net.path(name), name, 1, &[net.dir(), &net.path(name)]);
+    let names = ["north", "east", "south"];
+    let net = Network::ledgers(&names);
+    for name in names {
         net.ok(&format!("--network {name} network up --detach"));
     }
     net
@@ -106,17 +104,13 @@ fn a_ledger_that_is_down_keeps_only_its_own_locks() {
 
 /// Scrapes the relayer's metric `quipu_relay_NAME`.
 fn relay_metric(address: SocketAddr, name: &str) -> u64 {
-    let (page, series) = (http::get(address, "/metrics").text(), format!("quipu_relay_{name} "));
-    let value = page.lines().find_map(|line| line.strip_prefix(&series));
-    value.expect(&page).parse().unwrap()
+    http::get(address, "/metrics").metric(&format!("quipu_relay_{name}"))
 }
 
 /// Relays an intent with a timeout that is shorter than that of a request.
 fn finish_one_with_the_library(net: &Network) {
-    let genesis = quipu_genesis::ceremony::read_complete(&net.path("north/genesis.toml")).unwrap();
-    let key = key_file::read(&net.path("client.key"), None).unwrap();
-    let client = Client::for_network(KnownNetwork::new(genesis.block()), &key, ClientSettings::default()).unwrap();
-    let ledgers = Ledgers::new(Ledger::new(genesis, client, key, Duration::from_secs(120)));
+    let ledger = crate::load::ledger(&net.path("north"), &net.path("client.key"), Duration::from_secs(120));
+    let ledgers = Ledgers::new(ledger);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (signed, _) = runtime.block_on(ledgers.first().open_intents()).unwrap().remove(0);
     wait_for("two ledgers have committed, and the error names the third", || {

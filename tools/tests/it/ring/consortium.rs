@@ -141,9 +141,7 @@ pub(super) fn column(rows: &Value, field: &str) -> BTreeSet<String> {
 }
 
 pub(super) fn metric(address: &str, name: &str) -> u64 {
-    let page = http::get(address, "/metrics").text();
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.unwrap_or_else(|| panic!("no {name}: {page}")).parse().unwrap()
+    http::get(address, "/metrics").metric(name)
 }
 
 /// Polls a status until `is_wanted` accepts it. The last one is printed if that never happens.

@@ -8,8 +8,6 @@ use quipu_archive::{Backend as _, SegmentName};
 use quipu_client::KnownNetwork;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use quipu_crypto::key_file;
-use quipu_genesis::ceremony;
 use quipu_ledger::membership::Membership;
 use quipu_ring::{Ledger, RemoteLedger, Ring, RingSettings};
 use quipu_testkit::wait_until;
@@ -31,8 +29,8 @@ fn client(consortium: &Consortium, key: &str) -> Ring {
 
 /// For a client of the ring with this key file. It keeps the membership of the genesis.
 fn client_settings(consortium: &Consortium, key: &str) -> RingSettings {
-    let genesis = ceremony::read_complete(&consortium.network.path("genesis.toml")).unwrap();
-    let key = key_file::read(&consortium.network.path(key), None).unwrap();
+    let genesis = consortium.network.genesis("");
+    let key = consortium.network.secret_key(key);
     let ledger = RemoteLedger::new(KnownNetwork::new(genesis.block()), genesis.block(), &key);
     RingSettings {
         network: genesis.network_id(),
@@ -108,12 +106,7 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
         consortium.metric("acme-0", "quipu_ring_under_replicated_segments") == 2
     });
 
-    let node = ceremony::read_complete(&consortium.network.path("genesis.toml"))
-        .unwrap()
-        .membership()
-        .nodes[0]
-        .address
-        .clone();
+    let node = consortium.network.genesis("").membership().nodes[0].address.clone();
     let (_, message) = consortium
         .quipu(&format!("archive status ring://{node}"))
         .expect(1)

@@ -9,7 +9,6 @@ use quipu_client::transport::tls::TlsIdentity;
 use quipu_client::witness::protocol::{ALPN, MAX_FRAME_BYTES, Request, Response, WitnessHead};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
-use quipu_crypto::key_file;
 
 use super::*;
 use crate::lying_node::gateway;
@@ -19,7 +18,7 @@ type Lie = Box<dyn Fn(Request) -> Option<Response> + Send>;
 
 /// Serves `lie` with the key and the address of the stopped `witness1`. It needs a tokio runtime.
 fn start_liar(net: &Network, lie: &Arc<Mutex<Lie>>) {
-    let key = key_file::read(&net.path("witness1/data/witness.key"), None).unwrap();
+    let key = net.secret_key("witness1/data/witness.key");
     let address = net.read_text("witness1/address").parse().unwrap();
     let tls = TlsIdentity::new(&key).unwrap().server(&[ALPN]).unwrap();
     let endpoint = quinn::Endpoint::server(quinn::ServerConfig::with_crypto(Arc::new(tls)), address).unwrap();
@@ -54,7 +53,7 @@ fn one_lying_or_silent_witness_hinders_no_other() {
     net.ok("network stop witness1");
     let lie = Arc::new(Mutex::<Lie>::new(Box::new(|_| None)));
     start_liar(net, &lie);
-    let genesis = quipu_genesis::ceremony::read_complete(&net.path("genesis.toml")).unwrap();
+    let genesis = net.genesis("");
     let network = genesis.network_id();
     let head = move |height, hash| Response::Head(WitnessHead { network, height, hash });
     let the_others_cosign = |id: &str| {

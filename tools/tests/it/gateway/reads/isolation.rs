@@ -12,15 +12,13 @@ fn a_token_reads_only_its_namespaces() {
         "rules.toml",
         "[rule.secret]\nprefix = 'no'\ncheck = 'false'\nmessage = 'secret'",
     );
-    for line in [
+    network.ok_all(&[
         "namespace add secret --writers everyone",
         "namespace add secret-cash --policy assets --writers everyone",
         // It has the name of a companion, but `default` has no policy.
         "namespace add default.owner --writers everyone",
         "rules set rules.toml --namespace secret",
-    ] {
-        network.ok(line);
-    }
+    ]);
     let secrets = [
         put("secret", "key", "secret-value"),
         put("default.owner", "key", "secret-value"),
