@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_only_a_compiler_needs_is_left_out() {
+    fn a_trace_omits_rust_syntax() {
         let hash = "ab".repeat(32);
         let text = format!("Accepted {{ term: Term(3), upto: (Height(7), Hash({hash})), to: Some(Slot(2)) }}");
         assert_eq!(shorten_debug(&text), "Accepted { term: 3, upto: (7, abab), to: 2 }");

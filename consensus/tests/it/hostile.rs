@@ -227,7 +227,7 @@ fn when_a_member_stops_lying_the_others_elect_and_commit() {
 
 /// Regression: a false start number near the maximum stopped every later start of the node.
 #[test]
-fn what_a_member_said_at_a_start_stops_no_later_one() {
+fn a_members_messages_at_one_start_do_not_block_a_later_start() {
     for (seed, count) in (0..10).flat_map(|seed| [(seed, 3), (seed, 5), (seed, 7)]) {
         let verdict = match seed % 2 {
             0 => lies_at_each_start::<RaftHost>(setup(PaxosRules, count), seed, count),

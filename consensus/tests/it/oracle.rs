@@ -32,7 +32,7 @@ fn may_leave(message: &Message<SimulatedBlock>, term: u64, starts: u64) -> bool 
 }
 
 #[test]
-fn what_reveals_a_term_or_a_start_waits_until_it_is_durable() {
+fn messages_that_reveal_a_term_or_a_start_wait_until_it_is_durable() {
     let request = Message::PreVote(VoteRequest {
         term: Term(6),
         round: 1,

@@ -151,7 +151,7 @@ fn a_file_that_others_can_touch_is_refused_with_the_command_that_helps() {
 }
 
 #[test]
-fn what_is_no_key_file_is_told_apart() {
+fn a_file_that_is_not_a_key_file_has_its_own_error() {
     let folder = folder();
     let error = |text: &[u8]| read(&place(&folder, text, 0o600), Some("hemp")).unwrap_err();
     let missing = read(&folder.path().join("missing"), None).unwrap_err();

@@ -61,7 +61,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_added_and_removed_leaves_no_trace(
+    fn adding_and_removing_an_element_leaves_no_trace(
         kept in prop::collection::vec(any::<Vec<u8>>(), 0..10),
         gone in prop::collection::vec(any::<Vec<u8>>(), 0..10),
     ) {

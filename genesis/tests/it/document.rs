@@ -27,7 +27,7 @@ fn edited(from: &str, to: &str) -> String {
 }
 
 #[test]
-fn what_is_written_is_read_as_the_same() {
+fn a_written_document_reads_back_the_same() {
     for document in [unsigned(), signed()] {
         assert_eq!(GenesisDocument::parse(&document.to_toml()).unwrap(), document);
     }
@@ -70,7 +70,7 @@ fn mistakes_of_every_kind_are_told_together() {
 }
 
 #[test]
-fn what_is_not_toml_names_line_and_column() {
+fn invalid_toml_is_reported_with_its_line_and_column() {
     check(
         "format = 1\nname = \"andes\ntime = 1",
         "top of the file: line 2, column 14: invalid TOML: invalid basic string, expected `\"`",

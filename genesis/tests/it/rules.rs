@@ -209,7 +209,7 @@ fn someone_must_order() {
 }
 
 #[test]
-fn what_does_not_fit_into_block_0_is_refused() {
+fn a_genesis_that_does_not_fit_into_block_0_is_refused() {
     let mut document = unsigned();
     let roles: Vec<String> = (0..64).map(|number| format!("{number:0>64}")).collect();
     for number in 0_u16..250 {

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_users_write_stays_in_its_line() {
+    fn user_text_cannot_break_its_line() {
         assert_eq!(escape_inline("größe {\"a\": 1}".as_bytes()), "größe {\"a\": 1}");
         assert_eq!(escape_inline(b"a\x1b[2Jb"), "a\\u{1b}[2Jb");
         assert_eq!(escape_inline(b"1\nproven  2\t3"), "1\\nproven  2\\t3");

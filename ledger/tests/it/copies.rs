@@ -167,7 +167,7 @@ fn a_fresh_store_and_one_that_never_executed_are_sound() {
 }
 
 #[test]
-fn what_is_no_store_is_an_error() {
+fn a_folder_that_is_not_a_store_is_an_error() {
     let empty = tempfile::tempdir().unwrap();
     assert!(matches!(
         verify_at(empty.path(), VerifyOptions::default()),

@@ -422,7 +422,7 @@ fn the_greatest_promise_can_be_read_again() {
 }
 
 #[test]
-fn what_is_longer_than_its_cap_is_refused_before_it_is_read() {
+fn oversized_input_is_refused_before_it_is_read() {
     let long = vec![0; CAP + 1];
     assert!(matches!(
         codec::decode::<Header>(&long, 512),

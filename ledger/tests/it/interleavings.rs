@@ -151,7 +151,7 @@ fn crossing_writers_neither_meet_nor_wait_in_a_circle() {
 }
 
 #[test]
-fn who_waits_for_two_is_told_once() {
+fn a_transaction_that_waits_for_two_others_is_woken_once() {
     check(
         3,
         &[&[(0, Exclusive)], &[(1, Exclusive)], &[(0, Exclusive), (1, Exclusive)]],

@@ -125,7 +125,7 @@ fn long() -> &'static (TempDir, Filled) {
 fn verify_long(dir: &Path, level: Level, scratch: Option<&Path>) -> Result<VerifyReport, VerifyError> {
     let options = VerifyOptions {
         scratch: scratch.map(Path::to_owned),
-        ..at(level)
+        ..at_level(level)
     };
     verify::run(dir, &genesis(1, membership(3)), options, &mut |_| {})
 }
@@ -138,7 +138,7 @@ fn child_that_verifies() {
     let level = LEVELS[std::env::var("QUIPU_LEVEL").unwrap().parse::<usize>().unwrap()];
     let options = VerifyOptions {
         scratch: Some(var("QUIPU_SCRATCH")),
-        ..at(level)
+        ..at_level(level)
     };
     let _ = verify::run(
         &var("QUIPU_COPY"),
@@ -202,14 +202,14 @@ fn a_killed_verification_goes_on_from_where_it_stood() {
 }
 
 #[test]
-fn what_was_checked_of_another_chain_counts_for_nothing() {
+fn saved_progress_of_another_chain_is_ignored() {
     for (number, level) in LEVELS.into_iter().enumerate().skip(1) {
         let scratch = interrupted(number, 300);
         let refused = verify_at(
             original().0.path(),
             VerifyOptions {
                 scratch: Some(scratch.path().to_owned()),
-                ..at(level)
+                ..at_level(level)
             },
         );
         // A chain with the same beginning, which ends before what was checked.
@@ -242,7 +242,7 @@ fn a_proposer_s_signature_that_was_changed_since_is_found_by_a_verification_that
         let (raw, scratch) = (Raw::new(), closed_directory());
         let options = || VerifyOptions {
             scratch: Some(scratch.path().to_owned()),
-            ..at(level)
+            ..at_level(level)
         };
         assert!(verify_at(original().0.path(), options()).unwrap().ok());
         forge_signature(&raw, Height(17));

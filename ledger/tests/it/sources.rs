@@ -69,7 +69,7 @@ fn blocks_alone_are_verified_and_each_is_asked_for_once() {
 }
 
 #[test]
-fn what_is_wrong_in_a_stream_is_named_as_in_a_copy() {
+fn a_stream_gives_the_same_findings_as_a_copy() {
     let first = |change: fn(Height, &mut RawBlock)| {
         let report = Stream::new(change).verify();
         let first = report.findings.first().cloned().unwrap();

@@ -37,7 +37,7 @@ type Panic = Box<dyn std::any::Any + Send>;
 
 /// The quick tier has only this run, so it mixes both engines there.
 #[test]
-fn what_clients_see_is_linearizable_whatever_happens_to_nodes_and_network() {
+fn client_histories_are_linearizable_under_node_and_network_faults() {
     let (time, seed) = (duration(by_tier(3, 90)), seed());
     let choice = std::env::var("QUIPU_CHAOS_ENGINE").unwrap_or_else(|_| by_tier("mixed", "raft").to_owned());
     println!("QUIPU_CHAOS_ENGINE={choice}");
@@ -58,7 +58,7 @@ mod full_tier {
 
     #[test]
     #[ignore = "full tier"]
-    fn what_clients_see_is_linearizable_with_paxos() {
+    fn client_histories_are_linearizable_with_paxos() {
         let time = duration(30);
         run_chaos(&[EngineKind::Paxos], seed(), time, |nemesis| {
             nemesis.partition_partially();
@@ -68,7 +68,7 @@ mod full_tier {
 
     #[test]
     #[ignore = "full tier"]
-    fn what_clients_see_is_linearizable_while_the_engine_changes() {
+    fn client_histories_are_linearizable_while_the_engine_changes() {
         run_chaos(&[EngineKind::Raft], seed(), Duration::ZERO, |nemesis| {
             nemesis.change_engines(EngineKind::Paxos);
             nemesis.change_engines(EngineKind::Raft);

@@ -152,7 +152,7 @@ async fn a_transaction_that_was_never_sent_is_impossible_after_its_expiry_on_an_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_executed_is_never_called_possible_by_a_node_that_has_yet_to_execute_it_again() {
+async fn a_node_that_is_replaying_never_reports_an_executed_transaction_as_pending() {
     let mut network = Processes::start(1);
     let (key, id) = (network.client_key.clone(), network.genesis.network_id());
     let transaction = put(&key, id, "key", "value");

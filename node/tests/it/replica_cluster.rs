@@ -81,7 +81,7 @@ fn a_client_of_a_follower_is_told_at_once_that_the_leader_has_no_room() {
 }
 
 #[test]
-fn what_was_sent_before_is_not_given_back_when_the_leader_has_no_room_for_it_later() {
+fn a_transaction_that_was_sent_before_is_not_rejected_when_the_leader_is_full() {
     let mut cluster = Cluster::start(3);
     let follower = (cluster.run_until_leader() + 1) % 3;
     cluster.doors = Doors::Deaf;
@@ -115,7 +115,7 @@ fn an_idle_leader_names_what_was_executed_and_then_is_quiet() {
 }
 
 #[test]
-fn what_a_killed_leader_acknowledged_is_on_the_others_and_waiting_clients_are_served_by_the_next() {
+fn acknowledged_writes_survive_a_killed_leader_and_the_next_serves_waiting_clients() {
     let (mut cluster, leader) = Cluster::with_leader(3);
     let other = (leader + 1) % 3;
     let acknowledged = cluster.put(leader, "acknowledged", "1");
@@ -224,7 +224,7 @@ fn a_follower_that_lost_what_it_held_for_execution_is_brought_up_by_the_next_lea
 ///
 /// Regression: a block that was never final could be committed on that follower alone.
 #[test]
-fn what_is_held_of_a_leader_says_nothing_of_its_chain_in_a_later_term() {
+fn blocks_held_from_a_leader_prove_nothing_about_its_chain_in_a_later_term() {
     let (mut cluster, leader, slow, _) = with_a_follower_that_does_not_execute();
     let elsewhere = BlockId {
         height: Height(50),

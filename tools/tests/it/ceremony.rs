@@ -106,7 +106,7 @@ fn an_edit_after_signing_is_told() {
 }
 
 #[test]
-fn what_does_not_fit_is_not_written() {
+fn a_genesis_that_does_not_fit_is_not_written() {
     let dir = tempfile::tempdir().unwrap();
     let file = organisation(dir.path(), "acme", 7001).display().to_string();
     for (grant, told) in [

@@ -40,7 +40,7 @@ fn records(network: &Network, name: &str, keys: usize, repeats: usize) -> String
     path.display().to_string()
 }
 
-fn what_was_waited_for_as_certified_is_proven_by_every_copy(network: &Network) {
+fn every_copy_proves_a_write_that_was_reported_as_certified(network: &Network) {
     let wait = ["--wait", "certified"];
     let put = network
         .quipu(&[&["tx", "put", "colour", "red", "--save", "red.signed"], &wait[..]].concat())
@@ -170,7 +170,7 @@ fn one_transaction_from_put_to_history() {
     exit_codes(&network);
     assert_eq!(text(&network.down_and_verify()["transactions"]), "5");
     unavailable(&network);
-    what_was_waited_for_as_certified_is_proven_by_every_copy(&network);
+    every_copy_proves_a_write_that_was_reported_as_certified(&network);
 }
 
 /// What is not there, not allowed, or not this network's.

@@ -178,7 +178,7 @@ fn term(block: &Value) -> u64 {
 
 /// The last node that is left has itself lost something: that is said, and given up with the rest.
 #[test]
-fn what_the_survivor_has_lost_itself_is_told_and_given_up() {
+fn blocks_that_the_survivor_has_lost_are_reported_and_abandoned() {
     let mut network = Network::found(&["acme", "bank"]);
     network.ok(&["tx", "put", "first", "value", "--wait", "certified"]);
     network.stop("acme");

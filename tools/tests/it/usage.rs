@@ -44,7 +44,7 @@ fn help_and_version_are_data() {
 }
 
 #[test]
-fn what_is_missing_is_named_with_what_to_do() {
+fn a_missing_input_is_named_with_advice() {
     let dir = tempfile::tempdir().unwrap();
     let told = quipu(dir.path(), &["get", "k"]).expect(2);
     assert!(told.err.contains("--network or QUIPU_NETWORK"), "{}", told.err);

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_dead_process_left_is_removed_and_what_is_used_stays() {
+    fn folders_of_dead_processes_are_removed_and_those_in_use_stay() {
         let parent = tempfile::tempdir().unwrap();
         let used = ScratchDir::new(parent.path()).unwrap();
         let left = parent.path().join("quipu-verify-left");

@@ -563,7 +563,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_once_seldom_stays_in_the_cache_and_what_is_in_demand_does() {
+    fn the_cache_keeps_frequently_read_data_and_seldom_data_read_once() {
         let dir = tempfile::tempdir().unwrap();
         let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
         let mut batch = WriteBatch::default();

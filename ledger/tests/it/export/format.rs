@@ -85,7 +85,7 @@ fn an_export_that_was_cut_says_up_to_where_it_is_whole() {
 }
 
 #[test]
-fn what_is_out_of_order_is_refused() {
+fn records_out_of_order_are_refused() {
     let (blocks, certificate) = few();
     let plain = |heights: &[usize]| write(heights.iter().map(|height| (&blocks[*height], None)));
     let order = |found, expected| ExportRecordError::Order {

@@ -103,7 +103,7 @@ fn an_export_becomes_a_backup_of_which_a_node_can_be_made() {
 }
 
 #[test]
-fn what_is_no_whole_export_of_this_network_is_named() {
+fn an_incomplete_or_foreign_export_is_reported() {
     let (blocks, _) = few();
     let bytes = sound();
     let begins = records(&bytes);

@@ -219,7 +219,7 @@ fn an_honest_node_has_nothing_to_fear() {
 }
 
 #[test]
-fn what_a_majority_certified_is_no_lie() {
+fn a_result_that_a_majority_certified_is_not_misbehaviour() {
     let mut chain = Chain::founded(1);
     let transaction = chain.transaction(vec![put("default", "greeting", "hello")]);
     chain.write(&next(&chain.tip, transactions_of(vec![transaction])));
@@ -258,7 +258,7 @@ fn what_a_majority_certified_is_no_lie() {
 }
 
 #[test]
-fn what_a_stopped_node_leaves_says_who_has_signed_against_it() {
+fn a_halt_proof_names_the_nodes_that_signed_against_the_halted_one() {
     let mut chain = Chain::founded(1);
     let all = overruled(&mut chain);
     let judge = |bytes: &[u8]| HaltProof::decode(bytes).ok()?.verify(&chain.genesis).ok();

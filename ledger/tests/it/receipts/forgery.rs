@@ -173,7 +173,7 @@ fn signatures_count_under_no_membership_but_the_one_that_they_were_given_under()
 
 /// The same organisations have two networks, with the same keys in both.
 #[test]
-fn what_one_network_certifies_says_nothing_of_another() {
+fn a_receipt_of_one_network_proves_nothing_in_another() {
     let (mut here, mut there) = (Chain::founded(1), Chain::founded(2));
     let id = there.put(&by(&[0, 1]));
     assert_eq!(judged(&here, &there.receipt(id)), Err(ReceiptError::WrongNetwork));

@@ -223,7 +223,7 @@ fn a_change_that_was_never_committed_is_gone_with_a_snapshot() {
 
 /// A slot that comes back with an empty directory has promised nothing yet.
 #[test]
-fn what_arrived_for_a_node_before_it_was_made_anew_is_not_gone_on_with() {
+fn a_download_is_not_resumed_after_its_node_was_recreated() {
     let newcomer = Newcomer::new();
     let own = newcomer.store();
     let mut arrival = newcomer.arrival(&own);

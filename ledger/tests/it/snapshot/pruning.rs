@@ -46,7 +46,7 @@ fn of_a_node_that_prunes_all_it_may_another_one_is_made_also_after_a_long_silenc
 }
 
 #[test]
-fn what_belongs_to_an_image_is_not_pruned_while_it_is_offered() {
+fn the_blocks_of_a_snapshot_are_not_pruned_while_it_is_offered() {
     let dir = tempfile::tempdir().unwrap();
     let filled = fill_to(dir.path(), Height(150), LAST);
     let store = Store::open_with(dir.path(), &small_store()).unwrap();

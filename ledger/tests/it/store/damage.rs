@@ -73,7 +73,7 @@ fn a_flipped_byte_anywhere_in_a_header_is_found() {
 }
 
 #[test]
-fn what_is_missing_or_elsewhere_is_found() {
+fn a_missing_or_misplaced_record_is_found() {
     let remove = |family: Family| {
         move |database: &rocksdb::DB| {
             delete_record(database, family, schema::height_key(Height(3)));

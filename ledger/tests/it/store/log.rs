@@ -29,7 +29,7 @@ fn stored(store: &Store) -> Vec<Block> {
 }
 
 #[test]
-fn what_was_appended_and_promised_is_there_after_a_restart() {
+fn blocks_and_votes_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain(&[false, true, false]);
     let store = create(dir.path(), &blocks[0]);

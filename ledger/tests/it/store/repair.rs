@@ -211,7 +211,7 @@ fn flip(path: &Path, at: u64) {
 
 /// A bit rots on the disk itself: RocksDB's own checksum finds it. What is written back is read from then on.
 #[test]
-fn what_the_database_itself_cannot_read_is_written_back() {
+fn a_block_that_fails_the_database_checksum_is_restored() {
     for (length, extension) in [(1, "sst"), (9_000, "blob")] {
         let dir = tempfile::tempdir().unwrap();
         let blocks = chain(length);
@@ -241,7 +241,7 @@ fn what_the_database_itself_cannot_read_is_written_back() {
 }
 
 #[test]
-fn what_rots_behind_the_caches_is_seen_on_the_disk() {
+fn corruption_behind_the_caches_is_found_on_the_disk() {
     let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let blocks = chain(1);
     stored(dir.path(), &blocks);
@@ -332,7 +332,7 @@ fn a_log_that_ends_in_damaged_records_is_cut_behind_what_is_executed() {
 }
 
 #[test]
-fn what_is_executed_is_never_cut() {
+fn an_executed_block_is_never_truncated() {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain(1);
     let store = with_log(dir.path(), &blocks);

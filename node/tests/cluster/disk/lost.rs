@@ -225,7 +225,7 @@ fn flip_in_the_log(dir: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_only_voter_has_behind_a_damaged_record_is_still_there_when_it_has_refused_to_start() {
+async fn a_sole_voter_that_refuses_to_start_keeps_the_records_after_a_damaged_one() {
     let mut network = Processes::start(1);
     let client = network.client();
     let receipts = write(&network, &client, "before", 10).await;

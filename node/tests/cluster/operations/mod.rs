@@ -215,7 +215,7 @@ fn a_malformed_or_endless_request_costs_only_its_own_connection() {
 }
 
 #[test]
-fn what_would_end_a_node_later_is_said_before_it_starts() {
+fn settings_that_would_fail_later_are_reported_before_the_start() {
     let refused = |tune: &dyn Fn(&mut ConfigFile)| {
         let network = Processes::make(1, |_| {}, tune);
         let checked = start::prepare(&network.dir(0), None).map(drop);

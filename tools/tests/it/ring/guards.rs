@@ -172,7 +172,7 @@ impl Ledger for ShortChain {
 }
 
 #[test]
-fn what_one_organisation_claims_counts_only_if_it_can_be_read_and_is_committed() {
+fn one_organisations_claim_counts_only_if_it_is_readable_and_committed() {
     let mut consortium = with_archived_chain();
     let (first, second) = ("000000000000-000000000003.qseg", SECOND.to_string());
     for (peer, file) in [("acme-0", first), ("bank-0", first), ("bank-0", &second)] {
