@@ -7,9 +7,9 @@ use std::path::Path;
 use quipu_client::file_hash;
 pub(crate) use quipu_client::plan::text::decode;
 use quipu_ledger::display::escape_inline;
+use quipu_records::{FileError, InputError};
 
 use crate::error::CliError;
-use crate::records::{FileError, InputError};
 
 impl From<FileError> for CliError {
     fn from(error: FileError) -> Self {

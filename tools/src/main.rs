@@ -16,7 +16,7 @@
 //! | `commands::bench` | The load generator |
 //! | `commands::docs` | Shell completions and man pages |
 //! | [`session`], [`rpc`] | The connection to a network, and requests that several commands share |
-//! | [`args`], [`input`], [`records`] | Shared arguments, input files, and the CSV and JSON readers |
+//! | [`args`], [`input`] | Shared arguments, and input files |
 //! | [`output`], [`error`] | Text and JSON output, and errors |
 //!
 //! The [`output`] module writes data to standard output, and everything else to standard error. Every failure becomes
@@ -29,7 +29,6 @@ mod commands;
 mod error;
 pub(crate) mod input;
 mod output;
-pub(crate) mod records;
 mod rpc;
 mod session;
 

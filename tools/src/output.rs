@@ -20,10 +20,10 @@ use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::ValueEnum;
+use quipu_records::InputDiagnostics;
 use serde_json::{Value, json};
 
 use crate::error::{CliError, ExitKind};
-use crate::records::InputDiagnostics;
 
 /// Output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

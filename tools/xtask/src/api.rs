@@ -15,8 +15,8 @@ use crate::{command, released};
 
 const LISTING: &str = "tools/public-api.txt";
 
-/// Only tests use these libraries, so they promise nothing.
-const TEST_LIBRARIES: [&str; 2] = ["quipu_testkit.json", "quipu_fixtures.json"];
+/// Only tests or the `quipu` command use these libraries, so they promise nothing.
+const INTERNAL_LIBRARIES: [&str; 3] = ["quipu_testkit.json", "quipu_fixtures.json", "quipu_records.json"];
 
 /// Stable rustdoc writes JSON only with `RUSTC_BOOTSTRAP`. If cargo saw that variable, it would run the build scripts
 /// of some dependencies again, and recompile everything above them.
@@ -130,7 +130,7 @@ fn rustdoc_json(cargo: &mut Command, folder: &Path) -> anyhow::Result<Vec<PathBu
         files.push(entry?.path());
     }
     files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
-    files.retain(|file| !TEST_LIBRARIES.iter().any(|name| file.ends_with(name)));
+    files.retain(|file| !INTERNAL_LIBRARIES.iter().any(|name| file.ends_with(name)));
     files.sort();
     ensure!(!files.is_empty(), "rustdoc wrote no JSON into {}", folder.display());
     Ok(files)

@@ -12,6 +12,7 @@ use quipu_genesis::limits::MAX_ROLES;
 use quipu_genesis::text::check_name;
 use quipu_ledger::membership::{Member as Listed, Membership};
 use quipu_node::api::http::view::MemberView;
+use quipu_records::RecordFileArgs;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -19,7 +20,6 @@ use crate::commands::governance::reconfigure::{Approvers, ReuseArgs, SharedChang
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::table::table;
-use crate::records::RecordFileArgs;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::keys;
 

@@ -86,7 +86,7 @@ const LAYERS: &[Layers] = &[
             "commands",
             "rpc",
             "session",
-            "args records input",
+            "args input",
             "output",
             "error",
         ],

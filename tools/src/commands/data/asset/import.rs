@@ -17,6 +17,7 @@ use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::state::StateKey;
+use quipu_records::{RecordFileArgs, RecordInput};
 use serde_json::{Value, json};
 
 use self::earlier::Earlier;
@@ -30,7 +31,6 @@ use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
 use crate::output::json::with_detail;
 use crate::output::progress::Progress;
-use crate::records::{RecordFileArgs, RecordInput};
 use crate::session::{READ_TIMEOUT, Session};
 
 /// The error message lists at most this many refused rows.

@@ -7,9 +7,7 @@
 mod claiming;
 mod declaring;
 mod dry_run;
-pub(crate) mod entries;
 mod report;
-pub(crate) mod survey;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -24,11 +22,10 @@ use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Owner, Policy};
 use quipu_ledger::transaction::SignedTransaction;
+use quipu_records::{ImportEntries, ImportReport, RecordFileArgs, RecordInput};
 
 use self::claiming::Claiming;
 use self::declaring::Declaring;
-use self::entries::ImportEntries;
-use self::survey::ImportReport;
 use super::delivery::{ShardRouter, split_record};
 use super::journal::{Journal, Subject};
 use super::pipeline::{BulkItem, BulkPayload, BulkSubmitter};
@@ -40,7 +37,6 @@ use crate::error::{CliError, ExitKind, KEY_OPTION};
 use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};
 use crate::output::progress::Progress;
-use crate::records::{RecordFileArgs, RecordInput};
 use crate::rpc::claims::{ClaimArgs, owners_of};
 use crate::rpc::refusal::ASSETS_HINT;
 use crate::rpc::shards::{find_shards, run_with_ledgers};

@@ -7,14 +7,15 @@ use quipu_crypto::key::{KeyError, PublicKey};
 use quipu_crypto::key_file::{self, KeyFileError};
 use quipu_genesis::diagnostic::GenesisProblem;
 use quipu_genesis::text::check_name;
+use quipu_ledger::display::quoted;
 use quipu_ledger::limits::MAX_MEMBERS;
 use quipu_ledger::membership::{Member, Membership};
+use quipu_records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows};
 use serde_json::Value;
 
 use super::{RolesError, read_roles};
 use crate::commands::governance::reconfigure::{key_holder, printable};
 use crate::error::CliError;
-use crate::records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
 use crate::session::keys::parse_public;
 
 /// Maximum length of a field's value, in bytes. It is enough for a member's maximum number of roles, and for any path.

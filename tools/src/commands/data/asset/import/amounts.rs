@@ -4,8 +4,7 @@
 //! decide its value, so a row means the same in any part of the file.
 
 use clap::ValueEnum;
-
-use crate::records::is_padding;
+use quipu_records::is_padding;
 
 /// Separators of thousands that are never a decimal mark.
 const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];

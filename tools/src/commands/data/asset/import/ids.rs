@@ -6,10 +6,10 @@ use icu_normalizer::ComposingNormalizerBorrowed;
 use quipu_ledger::asset::Instruction;
 use quipu_ledger::codec;
 use quipu_ledger::policy::Name;
+use quipu_records::is_padding;
 
 use super::amounts::ungroup;
 use crate::error::CliError;
-use crate::records::is_padding;
 
 /// A derived id is the batch's name, a dash and this many hex digits.
 const DERIVED_DIGITS: usize = 23;

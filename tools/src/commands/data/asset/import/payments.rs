@@ -9,17 +9,17 @@ use quipu_client::plan::{
     AssetContext, Draft, DraftAction, DraftPayment, IdScope, Kinds, PlanError, Prepared, adopt_used_form, namesakes,
 };
 use quipu_ledger::asset::Payment;
+use quipu_ledger::display::quoted;
 use quipu_ledger::limits::MAX_MEMO_BYTES;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Name;
+use quipu_records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, is_padding, looks_rounded};
 
 use super::amounts::{self, DecimalMark, Notation};
 use super::earlier::{self, Earlier};
 use super::{CONCURRENT_READS, ids};
 use crate::commands::data::asset::id_scope::IdScopeArg;
-use crate::commands::data::tx::import::survey::looks_rounded;
 use crate::error::CliError;
-use crate::records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, Row, Rows, is_padding, quoted};
 
 /// All rows are kept in memory.
 const MAX_ROWS: usize = 1_000_000;

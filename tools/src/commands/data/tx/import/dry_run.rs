@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use quipu_client::protocol::Consistency;
+use quipu_records::{ImportReport, RecordInput};
 
 use super::declaring::{Declaring, Refusals};
-use super::survey::ImportReport;
 use super::{Import, report};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::{to_json, with_fields};
-use crate::records::RecordInput;
 use crate::rpc::shards::{find_shards, run_with_ledgers};
 use crate::session::{READ_TIMEOUT, Session};
 

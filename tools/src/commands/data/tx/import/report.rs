@@ -1,10 +1,9 @@
 //! Prints what the check of an import's input has found.
 
 use quipu_ledger::display::{self, quoted};
+use quipu_records::{ImportEntry, ImportReport};
 use serde_json::{Value, json};
 
-use super::entries::ImportEntry;
-use super::survey::ImportReport;
 use crate::output::format::{bytes_json, with_fields};
 
 /// Characters shown of a key or value in text output.

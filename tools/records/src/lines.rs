@@ -42,7 +42,7 @@ impl Line {
 }
 
 /// White space, the invisible characters that copying from web pages leaves, and the end-of-file mark of DOS.
-pub(crate) fn is_padding(character: char) -> bool {
+pub fn is_padding(character: char) -> bool {
     character.is_whitespace() || matches!(character, BOM | '\u{200b}' | '\u{2060}' | '\u{1a}')
 }
 

@@ -8,7 +8,7 @@ use super::decode::Encoding;
 
 /// How to read a file of records. The default detects everything from the content.
 #[derive(Args, Clone, Debug, Default)]
-pub(crate) struct RecordFileArgs {
+pub struct RecordFileArgs {
     /// The file's format (default: detected from the content).
     #[arg(long, value_enum)]
     pub(super) format: Option<RecordFormat>,
@@ -36,7 +36,7 @@ pub(crate) struct RecordFileArgs {
     pub(super) allow_multiline: bool,
     /// CSV: keep white space around keys, column names and delimiters.
     #[arg(long)]
-    pub(crate) keep_whitespace: bool,
+    pub keep_whitespace: bool,
     /// CSV: read rows that look like a repeated header, a total or a footer as records.
     #[arg(long)]
     pub(super) keep_all_rows: bool,

@@ -15,7 +15,7 @@ use super::{FileError, InputError, MAX_PIPE_BYTES};
 
 /// An opened input. Clones share it.
 #[derive(Clone)]
-pub(crate) struct RecordInput(Arc<InputState>);
+pub struct RecordInput(Arc<InputState>);
 
 struct InputState {
     name: PathBuf,
@@ -39,7 +39,7 @@ struct Pipe {
 
 impl RecordInput {
     /// Opens `path`, or standard input if it is `-`.
-    pub(crate) fn open(path: &Path) -> Result<Self, FileError> {
+    pub fn open(path: &Path) -> Result<Self, FileError> {
         if path == Path::new("-") {
             return Self::from_pipe(Path::new("standard input"), Box::new(io::stdin()), MAX_PIPE_BYTES);
         }
@@ -70,17 +70,17 @@ impl RecordInput {
     }
 
     /// The path, or "standard input".
-    pub(crate) fn name(&self) -> &Path {
+    pub fn name(&self) -> &Path {
         &self.0.name
     }
 
     /// Adds the name of this input to an error in it.
-    pub(crate) fn error(&self, problem: InputError) -> FileError {
+    pub fn error(&self, problem: InputError) -> FileError {
         FileError::new(self.name(), problem)
     }
 
     /// Fails if the file was written to since it was opened, for example by an export that is still running.
-    pub(crate) fn check_unchanged(&self) -> Result<(), FileError> {
+    pub fn check_unchanged(&self) -> Result<(), FileError> {
         let InputKind::File(before) = &self.0.kind else {
             return Ok(());
         };

@@ -5,9 +5,15 @@
 //!
 //! Memory use does not depend on the number of rows. Ambiguous input is rejected, or reported in [`InputDiagnostics`].
 //! Every detected setting can be overridden in [`RecordFileArgs`].
+//!
+//! [`ImportEntries`] turns rows into keys and values, and [`ImportReport`] checks them all before an import.
+//!
+//! Only the `quipu` command uses this crate. It is not part of the public API.
+#![forbid(unsafe_code)]
 
 mod cells;
 mod decode;
+mod entries;
 mod findings;
 mod header;
 mod input;
@@ -15,22 +21,26 @@ mod json;
 mod lines;
 mod options;
 mod row;
+mod survey;
 mod suspects;
 mod table;
 #[cfg(test)]
 mod tests;
 mod unpack;
 
+use quipu_ledger::display::quoted;
 use serde_json::{Value, json};
 
-pub(crate) use self::findings::{FileError, InputDiagnostics, InputError, quoted};
-pub(crate) use self::input::RecordInput;
+pub use self::entries::{ImportEntries, ImportEntry};
+pub use self::findings::{FileError, InputDiagnostics, InputError};
+pub use self::input::RecordInput;
 use self::json::JsonRecords;
 use self::lines::Lines;
-pub(crate) use self::lines::is_padding;
-pub(crate) use self::options::RecordFileArgs;
+pub use self::lines::is_padding;
+pub use self::options::RecordFileArgs;
 use self::options::RecordFormat;
-pub(crate) use self::row::Row;
+pub use self::row::Row;
+pub use self::survey::{ImportReport, looks_rounded};
 use self::table::CsvRecords;
 
 /// Maximum length of a line or record, in bytes of UTF-8. It is above the transaction size limit, because `--value` can
@@ -50,7 +60,7 @@ const MAX_GZIP_RATIO: u64 = 250;
 const GZIP_ALLOWANCE: u64 = 16 << 20;
 
 /// The rows of an input. After an error, the iterator ends.
-pub(crate) struct Rows {
+pub struct Rows {
     input: RecordInput,
     source: RowSource,
     detected: DetectedFormat,
@@ -74,7 +84,7 @@ struct DetectedFormat {
 
 impl Rows {
     /// Starts at the beginning of `input`. `key` is a field that every row has: it identifies the header of a CSV file.
-    pub(crate) fn open(input: &RecordInput, options: &RecordFileArgs, key: &str) -> Result<Self, FileError> {
+    pub fn open(input: &RecordInput, options: &RecordFileArgs, key: &str) -> Result<Self, FileError> {
         Self::detect(input, options, key).map_err(|error| input.error(error))
     }
 
@@ -112,12 +122,12 @@ impl Rows {
     }
 
     /// The notes and warnings about the rows read so far. Show them to the user after the last row.
-    pub(crate) fn findings(&mut self) -> &mut InputDiagnostics {
+    pub fn findings(&mut self) -> &mut InputDiagnostics {
         &mut self.findings
     }
 
     /// How the input is read, as pairs of a JSON field name and its value.
-    pub(crate) fn detected(&self) -> Vec<(&'static str, Value)> {
+    pub fn detected(&self) -> Vec<(&'static str, Value)> {
         let DetectedFormat {
             format,
             gzip,

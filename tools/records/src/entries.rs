@@ -3,22 +3,22 @@
 use quipu_ledger::limits::MAX_KEY_BYTES;
 use quipu_ledger::operation::{Namespace, Operation};
 
-use crate::records::{FileError, InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
+use crate::{FileError, InputError, RecordFileArgs, RecordInput, Row, Rows, quoted};
 
 /// One record, as the ledger will store it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ImportEntry {
+pub struct ImportEntry {
     /// The line where the record starts, from 1.
-    pub(crate) line: u64,
+    pub line: u64,
     /// The ledger key.
-    pub(crate) key: Vec<u8>,
+    pub key: Vec<u8>,
     /// The value.
-    pub(crate) value: Vec<u8>,
+    pub value: Vec<u8>,
 }
 
 impl ImportEntry {
     /// The put that stores it in `namespace`.
-    pub(crate) fn into_operations(self, namespace: &Namespace) -> Vec<Operation> {
+    pub fn into_operations(self, namespace: &Namespace) -> Vec<Operation> {
         vec![Operation::Put {
             namespace: namespace.clone(),
             key: self.key,
@@ -28,7 +28,7 @@ impl ImportEntry {
 }
 
 /// One pass over the entries of an input.
-pub(crate) struct ImportEntries {
+pub struct ImportEntries {
     pub(super) rows: Rows,
     input: RecordInput,
     key: String,
@@ -40,7 +40,7 @@ pub(crate) struct ImportEntries {
 
 impl ImportEntries {
     /// Starts at the beginning of `input`. `key` and `value` name fields; without `value`, the whole record is stored.
-    pub(crate) fn open(
+    pub fn open(
         input: &RecordInput,
         options: &RecordFileArgs,
         key: &str,

@@ -4,11 +4,11 @@ use std::fmt::Display;
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub(crate) use quipu_ledger::display::quoted;
+use quipu_ledger::display::quoted;
 
 /// Why an input is rejected. [`RecordInput::error`](crate::RecordInput::error) adds the file's name.
 #[derive(Debug)]
-pub(crate) enum InputError {
+pub enum InputError {
     /// The operating system could not read it.
     Io(io::Error),
     /// Its content is wrong or ambiguous.
@@ -24,11 +24,11 @@ pub(crate) enum InputError {
 
 /// An [`InputError`], and the input that it is in.
 #[derive(Debug)]
-pub(crate) struct FileError {
+pub struct FileError {
     /// The path, or "standard input".
-    pub(crate) name: PathBuf,
+    pub name: PathBuf,
     /// What is wrong.
-    pub(crate) problem: InputError,
+    pub problem: InputError,
 }
 
 impl FileError {
@@ -38,7 +38,7 @@ impl FileError {
     }
 
     /// What the user can do about it. It is empty if the input could not be read.
-    pub(crate) fn hint(&self) -> String {
+    pub fn hint(&self) -> String {
         match &self.problem {
             InputError::Io(_) => String::new(),
             InputError::Content { advice, .. } => format!("nothing was sent; {advice}"),
@@ -54,12 +54,12 @@ impl Display for FileError {
 
 impl InputError {
     /// An error in one line. `text` continues the sentence "line N ...".
-    pub(crate) fn at(line: u64, text: impl Display) -> Self {
+    pub fn at(line: u64, text: impl Display) -> Self {
         Self::whole(text).in_line(line)
     }
 
     /// An error that concerns the whole input.
-    pub(crate) fn whole(text: impl Display) -> Self {
+    pub fn whole(text: impl Display) -> Self {
         Self::Content {
             line: None,
             text: text.to_string(),
@@ -68,7 +68,7 @@ impl InputError {
     }
 
     /// Replaces the default hint, "correct the file".
-    pub(crate) fn with_hint(mut self, hint: impl Display) -> Self {
+    pub fn with_hint(mut self, hint: impl Display) -> Self {
         if let Self::Content { advice, .. } = &mut self {
             *advice = hint.to_string();
         }
@@ -122,7 +122,7 @@ pub(super) fn listed(names: impl Iterator<Item = impl AsRef<str>>) -> String {
 /// Notes on how the input was read, and warnings about likely mistakes. A warning that repeats on many lines is
 /// reported once, with a count.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct InputDiagnostics {
+pub struct InputDiagnostics {
     notes: Vec<String>,
     warnings: Vec<String>,
     repeated: Vec<RepeatedWarning>,
@@ -137,17 +137,17 @@ struct RepeatedWarning {
 
 impl InputDiagnostics {
     /// Adds a note.
-    pub(crate) fn note(&mut self, text: impl Display) {
+    pub fn note(&mut self, text: impl Display) {
         self.notes.push(text.to_string());
     }
 
     /// Adds a warning.
-    pub(crate) fn warn(&mut self, text: impl Display) {
+    pub fn warn(&mut self, text: impl Display) {
         self.warnings.push(text.to_string());
     }
 
     /// Warns about a line. `text` continues the sentence "line N ...".
-    pub(crate) fn warn_at(&mut self, line: u64, text: &'static str) {
+    pub fn warn_at(&mut self, line: u64, text: &'static str) {
         match self.repeated.iter_mut().find(|warning| warning.text == text) {
             Some(warning) => warning.more = warning.more.saturating_add(1),
             None => self.repeated.push(RepeatedWarning {
@@ -159,12 +159,12 @@ impl InputDiagnostics {
     }
 
     /// The notes, in the order in which they were added.
-    pub(crate) fn notes(&self) -> &[String] {
+    pub fn notes(&self) -> &[String] {
         &self.notes
     }
 
     /// The warnings, with those about lines last.
-    pub(crate) fn warnings(&self) -> Vec<String> {
+    pub fn warnings(&self) -> Vec<String> {
         let repeated = self
             .repeated
             .iter()

@@ -12,8 +12,6 @@ use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_TRANSACTION_BYTES};
 use quipu_ledger::operation::Namespace;
 
 use super::*;
-use crate::commands::data::tx::import::entries::ImportEntries;
-use crate::commands::data::tx::import::survey::ImportReport;
 
 const CLEAN: &str = "id,city\nK1,Köln\nK2,Oslo\n";
 const RECORDS: &str = r#"K1={"id":"K1","city":"Köln"} K2={"id":"K2","city":"Oslo"}"#;

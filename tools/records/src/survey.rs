@@ -14,7 +14,7 @@ use quipu_ledger::transaction::{TRANSACTION_VERSION, TransactionBody};
 use serde_json::Value;
 
 use super::entries::{ImportEntries, ImportEntry};
-use crate::records::{FileError, InputDiagnostics, InputError, RecordInput, quoted};
+use crate::{FileError, InputDiagnostics, InputError, RecordInput, quoted};
 
 /// Bytes that the signature adds to a transaction's body.
 const SIGNATURE_BYTES: usize = 64;
@@ -22,37 +22,33 @@ const SIGNATURE_BYTES: usize = 64;
 const ANY_EXPIRY: TimeMs = TimeMs(1 << 41);
 
 /// What a valid input contains.
-pub(crate) struct ImportReport {
+pub struct ImportReport {
     /// The number of records.
-    pub(crate) records: u64,
+    pub records: u64,
     /// The number of different keys among them.
-    pub(crate) distinct_keys: usize,
+    pub distinct_keys: usize,
     /// The first key that is repeated with another value, and its line.
-    pub(crate) first_conflict: Option<String>,
+    pub first_conflict: Option<String>,
     /// The entry whose transaction would be the largest with a claim.
     largest: Option<ImportEntry>,
     /// The line of the first record that is too large for a sharded namespace.
     first_unshardable: Option<u64>,
     /// The first records.
-    pub(crate) first: Vec<ImportEntry>,
+    pub first: Vec<ImportEntry>,
     /// The last records, which may be among the first.
-    pub(crate) last: VecDeque<ImportEntry>,
+    pub last: VecDeque<ImportEntry>,
     /// See [`Rows::detected`](crate::Rows::detected).
-    pub(crate) detected: Vec<(&'static str, Value)>,
+    pub detected: Vec<(&'static str, Value)>,
     /// The notes and warnings.
-    pub(crate) findings: InputDiagnostics,
+    pub findings: InputDiagnostics,
 }
 
 impl ImportReport {
     /// The number of records that it keeps from each end of the input.
-    pub(crate) const SHOWN_RECORDS: usize = 3;
+    pub const SHOWN_RECORDS: usize = 3;
 
     /// Reads all entries. Fails at the first one that could not be sent.
-    pub(crate) fn run(
-        input: &RecordInput,
-        mut entries: ImportEntries,
-        namespace: &Namespace,
-    ) -> Result<Self, FileError> {
+    pub fn run(input: &RecordInput, mut entries: ImportEntries, namespace: &Namespace) -> Result<Self, FileError> {
         let (mut records, mut first, mut last) = (0_u64, Vec::new(), VecDeque::new());
         // A 128-bit hash stands for each key, so that memory does not depend on the length of the keys.
         let (hasher, mut keys) = (RandomState::new(), HashMap::new());
@@ -127,7 +123,7 @@ impl ImportReport {
     }
 
     /// Fails if a record does not fit in a transaction that also claims its key for `owner` in the namespace `owners`.
-    pub(crate) fn check_size_with_claim(
+    pub fn check_size_with_claim(
         &self,
         input: &RecordInput,
         namespace: &Namespace,
@@ -140,7 +136,7 @@ impl ImportReport {
     }
 
     /// Fails if a record is too large for a sharded namespace.
-    pub(crate) fn check_sharded_sizes(&self, input: &RecordInput) -> Result<(), FileError> {
+    pub fn check_sharded_sizes(&self, input: &RecordInput) -> Result<(), FileError> {
         let Some(line) = self.first_unshardable else {
             return Ok(());
         };
@@ -176,7 +172,7 @@ fn check_size(entry: &ImportEntry, namespace: &Namespace, claim: &[Operation]) -
 }
 
 /// Whether a key is a number as spreadsheets display long ones, such as `4.00638E+12`.
-pub(crate) fn looks_rounded(key: &[u8]) -> bool {
+pub fn looks_rounded(key: &[u8]) -> bool {
     let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let key = str::from_utf8(key).unwrap_or_default();
     let parts = key.split_once("E+").or_else(|| key.split_once("e+"));

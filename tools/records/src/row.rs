@@ -21,9 +21,9 @@ pub(super) struct Columns {
 
 /// One record.
 #[derive(Debug)]
-pub(crate) struct Row {
+pub struct Row {
     /// The line where it starts, from 1.
-    pub(crate) line: u64,
+    pub line: u64,
     content: RowContent,
 }
 
@@ -58,7 +58,7 @@ impl Row {
     }
 
     /// The names of the fields, in the order of the file.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+    pub fn names(&self) -> impl Iterator<Item = &str> {
         self.fields().map(|(name, _)| name)
     }
 
@@ -71,14 +71,14 @@ impl Row {
     }
 
     /// How the file spells the field `name`: exactly so, or else in another letter case if only one field matches.
-    pub(crate) fn find(&self, name: &str) -> Result<Option<&str>, InputError> {
+    pub fn find(&self, name: &str) -> Result<Option<&str>, InputError> {
         let index = position(&self.names().collect::<Vec<_>>(), name, self.names_line())?;
         Ok(index.and_then(|index| self.names().nth(index)))
     }
 
     /// The field with exactly this name; see [`Self::find`]. A CSV cell or a JSON string gives its text, and
     /// `{"hex": ...}` the bytes. Other JSON values are returned as written, except `null`, which is refused.
-    pub(crate) fn bytes(&self, name: &str) -> Result<Vec<u8>, InputError> {
+    pub fn bytes(&self, name: &str) -> Result<Vec<u8>, InputError> {
         let written = self.raw_field(name)?;
         match self.content {
             RowContent::Cells(..) => Ok(written.into()),
@@ -88,7 +88,7 @@ impl Row {
     }
 
     /// The field as a key, and whether white space was removed around it. That is done only in CSV.
-    pub(crate) fn key(&self, name: &str) -> Result<(Vec<u8>, bool), InputError> {
+    pub fn key(&self, name: &str) -> Result<(Vec<u8>, bool), InputError> {
         let written = self.raw_field(name)?;
         let refuse = |problem| {
             Err(InputError::at(
@@ -111,13 +111,13 @@ impl Row {
     }
 
     /// Whether the field is a JSON number, whose notation does not depend on a locale.
-    pub(crate) fn is_json_number(&self, name: &str) -> bool {
+    pub fn is_json_number(&self, name: &str) -> bool {
         let is_number = |written: &str| written.starts_with(|first| matches!(first, '-' | '0'..='9'));
         matches!(self.content, RowContent::Object(..)) && self.raw_field(name).is_ok_and(is_number)
     }
 
     /// Whether the field is a JSON `null`.
-    pub(crate) fn is_json_null(&self, name: &str) -> bool {
+    pub fn is_json_null(&self, name: &str) -> bool {
         matches!(self.content, RowContent::Object(..)) && self.raw_field(name).is_ok_and(|written| written == "null")
     }
 
@@ -130,7 +130,7 @@ impl Row {
     }
 
     /// The whole record as a JSON object. The fields of a CSV row become strings, in the order of the file.
-    pub(crate) fn into_json(self) -> String {
+    pub fn into_json(self) -> String {
         if let RowContent::Object(text, _) = self.content {
             return text;
         }
