@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quipu_consensus::block::Block;
-use quipu_consensus::engine::{Engine, RestoredState, Role};
+use quipu_consensus::engine::{Engine, Role};
 use quipu_consensus::input::{Entropy, Input, SessionId, Tick};
-use quipu_consensus::output::{Output, VoteRecord};
+use quipu_consensus::output::Output;
 use quipu_consensus::raft::{Raft, RaftRules};
 use quipu_consensus::simulator::block::SimulatedBlock;
 use quipu_consensus::simulator::random::SimRng;
-use quipu_crypto::id::{Height, Incarnation, Slot, Term};
+use quipu_crypto::id::{Slot, Term};
 
+use crate::first_network::never_started;
 use crate::network::{SETTINGS, voters};
 
 const NODES: u32 = 5;
@@ -44,22 +44,7 @@ impl Storm {
             queue: VecDeque::new(),
         };
         for slot in (1..=NODES).map(Slot) {
-            let restored = RestoredState {
-                slot,
-                incarnation: Incarnation([u8::try_from(slot.0).unwrap(); 16]),
-                starts: 0,
-                vote: VoteRecord::default(),
-                terms: Vec::new(),
-                base: SimulatedBlock::genesis().id(),
-                blocks: Vec::new(),
-                commit_hint: Height::ZERO,
-                configuration: (Height::ZERO, voters(NODES)),
-                promises: BTreeMap::new(),
-                watermark: None,
-                recovering: None,
-                signed: None,
-                retired: None,
-            };
+            let restored = never_started(slot, voters(NODES));
             let random = random.split();
             let mut chance = Counted { random, draws: 0 };
             let raft = Raft::new(SETTINGS, restored, RaftRules, Tick(0), &mut chance);

@@ -32,6 +32,26 @@ struct Bus {
     reads: Vec<(Slot, Height)>,
 }
 
+/// The state of a founder before its first start.
+pub(crate) fn never_started(slot: Slot, configuration: Configuration) -> RestoredState<SimulatedBlock> {
+    RestoredState {
+        slot,
+        incarnation: Incarnation([u8::try_from(slot.0).unwrap(); 16]),
+        starts: 0,
+        vote: VoteRecord::default(),
+        terms: Vec::new(),
+        base: SimulatedBlock::genesis().id(),
+        blocks: Vec::new(),
+        commit_hint: Height::ZERO,
+        configuration: (Height::ZERO, configuration),
+        promises: BTreeMap::new(),
+        watermark: None,
+        recovering: None,
+        signed: None,
+        retired: None,
+    }
+}
+
 impl Bus {
     fn new(count: u32) -> Self {
         let voters: std::collections::BTreeSet<Slot> = (1..=count).map(Slot).collect();
@@ -40,22 +60,7 @@ impl Bus {
             ..Configuration::default()
         };
         let mut random = SimRng::new(7);
-        let restored = |slot| RestoredState {
-            slot,
-            incarnation: Incarnation([u8::try_from(slot.0).unwrap(); 16]),
-            starts: 0,
-            vote: VoteRecord::default(),
-            terms: Vec::new(),
-            base: SimulatedBlock::genesis().id(),
-            blocks: Vec::new(),
-            commit_hint: Height::ZERO,
-            configuration: (Height::ZERO, configuration.clone()),
-            promises: BTreeMap::new(),
-            watermark: None,
-            recovering: None,
-            signed: None,
-            retired: None,
-        };
+        let restored = |slot| never_started(slot, configuration.clone());
         let nodes = voters
             .iter()
             .map(|slot| {

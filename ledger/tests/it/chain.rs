@@ -8,8 +8,8 @@ use quipu_ledger::membership::{Membership, SignedRequest};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::prover::{AssembledReceipt, ReceiptOptions};
 use quipu_ledger::receipt::Receipt;
-use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, SignedRecovery};
-use quipu_ledger::rules::{self, ChainTip};
+use quipu_ledger::recovery::SignedRecovery;
+use quipu_ledger::rules::ChainTip;
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
 
@@ -147,12 +147,13 @@ impl Chain {
     fn recover_until(&mut self, slot: u32, expires_in: u64) {
         let request = recovery_request(&self.tip, self.tip.header().time.plus(expires_in), Slot(slot));
         let approvals = approvals(&request.hash(), 2);
-        let body = membership_of(self.tip.recover(SignedRecovery { request, approvals }).unwrap());
-        let parent = self.tip.header();
-        let (term, time) = (parent.term.plus(RECOVERY_TERM_JUMP), parent.time.plus(1000));
-        let header = self.tip.next(term, time, Slot(slot), parent.executed, &body);
-        self.write(&rules::seal(header, body, &node_key(slot)).unwrap());
-        self.write(&opening(&self.tip, term.next(), slot, &[slot]));
+        self.write(&recovery_block(
+            &self.tip,
+            SignedRecovery { request, approvals },
+            slot,
+            &node_key(slot),
+        ));
+        self.write(&opening(&self.tip, self.tip.id().term.next(), slot, &[slot]));
     }
 
     pub fn assemble(&self, id: TransactionId, reach: ReceiptOptions) -> AssembledReceipt {

@@ -517,10 +517,7 @@ fn files_that_may_not_be_read_are_no_damage() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::with_cases(quipu_testkit::by_tier(12, 48))
-    })]
+    #![proptest_config(quipu_fixtures::cases(12, 48))]
 
     /// A bit of any record that follows from the chain, or is the chain.
     #[test]

@@ -103,11 +103,7 @@ impl Chain {
 
     /// The recovery that `request` asks for, as the node in `slot` makes it with `key`.
     fn recovery(&self, request: SignedRecovery, slot: u32, key: &SecretKey) -> Block {
-        let body = membership_of(self.tip.recover(request).unwrap());
-        let parent = self.tip.header();
-        let (term, time) = (parent.term.plus(RECOVERY_TERM_JUMP), parent.time.plus(1000));
-        let header = self.tip.next(term, time, Slot(slot), parent.executed, &body);
-        rules::seal(header, body, key).unwrap()
+        recovery_block(&self.tip, request, slot, key)
     }
 
     /// What an auditor finds first once `block` is there.

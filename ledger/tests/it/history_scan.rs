@@ -88,10 +88,7 @@ fn expected(state: &State, range: &KeyRange, after: Option<&Vec<u8>>) -> Vec<Pai
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::with_cases(quipu_testkit::by_tier(8, 64))
-    })]
+    #![proptest_config(quipu_fixtures::cases(8, 64))]
 
     #[test]
     fn every_height_is_scanned_as_it_was(

@@ -25,7 +25,7 @@ use quipu_node::clock;
 use quipu_testkit::wait_for_async;
 
 use crate::change_request;
-use crate::processes::Processes;
+use crate::processes::{Processes, fetch_block};
 
 pub(crate) const WAIT: Duration = Duration::from_secs(60);
 
@@ -131,10 +131,7 @@ impl Governor {
     }
 
     async fn membership_block(&self) -> Block {
-        match self.client.call(RequestBody::Membership, WAIT).await {
-            Ok(ResponseBody::Block { block: Some(bytes), .. }) => Block::decode(&bytes).unwrap(),
-            other => panic!("no membership: {other:?}"),
-        }
+        fetch_block(&self.client, RequestBody::Membership, WAIT).await.unwrap()
     }
 
     /// Upgrades the chain to level 4, and allows controls in `cash`.

@@ -20,27 +20,20 @@ use quipu_node::protocol::peer::{PeerFrame, encode_frame};
 use tokio::sync::{mpsc, watch};
 
 use crate::false_node::Respond;
-use crate::processes::{Processes, put};
+use crate::processes::{Processes, fetch_block, put};
 
 const WAIT: Duration = Duration::from_secs(10);
 
 /// A block that `proposer` made, as any member can read it.
 async fn block_by(client: &Client, proposer: Slot) -> Block {
-    let Ok(ResponseBody::Block { block: Some(bytes), .. }) =
-        client.call(RequestBody::Block { height: None }, WAIT).await
-    else {
-        panic!("no block")
-    };
-    let mut block = Block::decode(&bytes).unwrap();
-    while block.header().proposer != proposer {
-        let height = block.header().height.previous();
-        let Ok(ResponseBody::Block { block: Some(bytes), .. }) = client.call(RequestBody::Block { height }, WAIT).await
-        else {
-            panic!("no block {height:?}")
-        };
-        block = Block::decode(&bytes).unwrap();
+    let mut height = None;
+    loop {
+        let block = fetch_block(client, RequestBody::Block { height }, WAIT).await.unwrap();
+        if block.header().proposer == proposer {
+            return block;
+        }
+        height = block.header().height.previous();
     }
-    block
 }
 
 /// The same place in another history, signed with the node's own key.

@@ -5,6 +5,7 @@ use std::fs;
 use quipu_testkit::{ScriptedServer, http, wait_for};
 use rustix::io::Errno;
 
+use crate::run::Rows as _;
 use crate::run::text;
 use crate::site::{Site, compile_library, replace_file, surroundings};
 
@@ -13,8 +14,7 @@ use crate::site::{Site, compile_library, replace_file, surroundings};
 fn wait_for_doctor(site: &Site, verdict: &str, detail: &str) {
     wait_for("doctor gives the verdict", || {
         let report = site.quipu("doctor a").json();
-        let checks = report["checks"].as_array().unwrap();
-        let check = checks.iter().find(|check| check["check"] == "archive").unwrap();
+        let check = report["checks"].row("check", "archive");
         let is_expected = check["verdict"] == verdict && text(&check["detail"]).contains(detail);
         is_expected.then_some(()).ok_or_else(|| check.to_string())
     });

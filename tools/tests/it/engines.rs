@@ -72,10 +72,8 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
         scope.spawn(|| {
             let doctor = network.quipu(&["doctor", "node2"]).json();
             let check = |name: &str| {
-                let found = doctor["checks"].rows().iter().find(|check| check["check"] == name);
-                found
-                    .map(|check| (text(&check["verdict"]), text(&check["detail"])))
-                    .unwrap()
+                let check = doctor["checks"].row("check", name);
+                (text(&check["verdict"]), text(&check["detail"]))
             };
             let warning = |detail: &str| ("doubtful".to_owned(), detail.to_owned());
             assert_eq!(

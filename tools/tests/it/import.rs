@@ -1,4 +1,4 @@
-//! `tx import` of files as people save them. The reader's own tests, in `src/records/tests.rs`, cover the formats.
+//! `tx import` of files as people save them. The reader's own tests, in `tools/records/src/tests.rs`, cover the formats.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -16,12 +16,7 @@ fn piped(mut command: Command, input: &str) -> CommandOutput {
         .stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-    let output = child.wait_with_output().unwrap();
-    CommandOutput {
-        code: output.status.code(),
-        out: String::from_utf8(output.stdout).unwrap(),
-        err: String::from_utf8(output.stderr).unwrap(),
-    }
+    child.wait_with_output().unwrap().into()
 }
 
 #[test]

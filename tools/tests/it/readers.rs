@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quipu_client::protocol::ResponseBody;
 use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::key::SecretKey;
-use quipu_ledger::intent::{Decision, Intent, Leg, SignedIntent};
+use quipu_ledger::intent::{Decision, Intent, SignedIntent};
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::Name;
 use quipu_ledger::result::Outcome;
@@ -13,7 +13,7 @@ use quipu_ledger::step::Step;
 use quipu_node::clock;
 
 use crate::fixture::signed_by;
-use crate::generated::names::require_bytes;
+use crate::generated::names::{leg_of, require_bytes};
 use crate::run::network::Network;
 
 #[test]
@@ -46,16 +46,11 @@ fn a_reader_relays_for_writers_but_adds_little_of_its_own() {
     let condition = require_bytes("default", &[b'k'; 1024], Condition::Absent);
     let conditions = vec![condition; 30];
     let intent = |key: &SecretKey, lifetime_ms| {
-        let (signer, operations) = (key.public(), conditions.clone());
         let mut signed = SignedIntent::new(Intent {
             nonce: rand::random(),
             deadline: clock::wall().plus(lifetime_ms),
             home: network,
-            legs: vec![Leg {
-                network,
-                signer,
-                operations,
-            }],
+            legs: vec![leg_of(network, key, conditions.clone())],
         });
         signed.sign(key);
         signed

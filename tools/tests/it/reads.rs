@@ -9,6 +9,7 @@ use quipu_testkit::http::{self, Connection};
 use serde_json::{Value, json};
 
 use crate::organisations;
+use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, said, text};
 
@@ -18,8 +19,7 @@ fn put(network: &Network, key: &[u8], value: &str) -> Value {
 }
 
 fn values(page: &Value) -> Vec<String> {
-    let entries = page["entries"].as_array().unwrap();
-    entries.iter().map(|entry| text(&entry["value"])).collect()
+    page["entries"].column("value")
 }
 
 fn get_bytes(node: &Value, path: &str, status: u16) -> Vec<u8> {

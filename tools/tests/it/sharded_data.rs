@@ -10,14 +10,15 @@ use quipu_client::linked::{Ledger, Ledgers, Phase};
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::asset::RecordKey;
 use quipu_ledger::codec;
-use quipu_ledger::intent::{Intent, Leg, SignedIntent};
+use quipu_ledger::intent::{Intent, SignedIntent};
 use quipu_ledger::operation::Condition;
 use quipu_ledger::policy::{Name, Owner};
 use quipu_ledger::shard::stored_key;
 use serde_json::{Value, json};
 
-use crate::generated::names::{put_bytes, require_bytes, with_label};
+use crate::generated::names::{leg_of, put_bytes, require_bytes, with_label};
 use crate::load;
+use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::{assert_has, text};
 
@@ -86,8 +87,7 @@ impl Sharded {
 }
 
 fn column(page: &Value, field: &str) -> Vec<String> {
-    let entries = page["entries"].as_array().unwrap();
-    entries.iter().map(|entry| text(&entry[field])).collect()
+    page["entries"].column(field)
 }
 
 #[test]
@@ -198,9 +198,9 @@ fn proofs(net: &Sharded, key: &str) {
     assert_eq!(column(&net.ok("proof verify scan.proof --genesis ."), "key"), ["{t}/c"]);
     assert_has(&net.fails(2, "scan k --proof").1, "{tag}");
 
-    let mut bytes = std::fs::read(net.0.path("key.proof")).unwrap();
+    let mut bytes = std::fs::read(net.path("key.proof")).unwrap();
     bytes.pop();
-    std::fs::write(net.0.path("cut.proof"), bytes).unwrap();
+    std::fs::write(net.path("cut.proof"), bytes).unwrap();
     assert_eq!(net.fails(3, "proof verify cut.proof --genesis .").0, "false_proof");
 }
 
@@ -333,11 +333,7 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
 
     let (home, other) = (net.ledger("shard1"), net.ledger("shard2"));
     let put = |namespace: &str, key: Vec<u8>| put_bytes(namespace, &key, b"intent");
-    let leg = |ledger: &Ledger, operations| Leg {
-        network: ledger.network(),
-        signer: ledger.key.public(),
-        operations,
-    };
+    let leg = |ledger: &Ledger, operations| leg_of(ledger.network(), &ledger.key, operations);
     let stored = [far, absent].map(|key| put("default", stored_key(key.as_bytes())));
     let till = with_label(Owner::Member(Name::new("client").unwrap()), "till");
     let record = RecordKey::Account(till, Name::new("EUR").unwrap());
@@ -392,7 +388,7 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
         }
     });
 
-    let mut waiting = net.0.run_text(&["tx", "put", far, "after", "--save", "after.tx"]);
+    let mut waiting = net.plain(&["tx", "put", far, "after", "--save", "after.tx"]);
     let mut waiting = waiting.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut notes = BufReader::new(waiting.stderr.take().unwrap()).lines();
     assert_has(&notes.next().unwrap().unwrap(), "waiting for an intent");

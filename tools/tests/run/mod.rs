@@ -17,7 +17,7 @@ pub(crate) mod web;
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
@@ -26,6 +26,14 @@ pub(crate) struct CommandOutput {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
+}
+
+impl From<Output> for CommandOutput {
+    fn from(output: Output) -> Self {
+        let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        let code = output.status.code();
+        Self { code, out, err }
+    }
 }
 
 impl CommandOutput {
@@ -132,12 +140,7 @@ pub(crate) fn quipu(dir: &Path, words: &[impl AsRef<OsStr>]) -> CommandOutput {
 }
 
 pub(crate) fn said(command: &mut Command) -> CommandOutput {
-    let output = command.output().unwrap();
-    CommandOutput {
-        code: output.status.code(),
-        out: String::from_utf8(output.stdout).unwrap(),
-        err: String::from_utf8(output.stderr).unwrap(),
-    }
+    command.output().unwrap().into()
 }
 
 /// The same with `--output json`.

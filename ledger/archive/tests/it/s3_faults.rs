@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use quipu_archive::Backend;
-use quipu_testkit::{ScriptedServer, by_tier};
+use quipu_testkit::ScriptedServer;
 
 use crate::harness::{connect, files, settings};
 
@@ -201,11 +201,7 @@ fn no_answer_causes_a_panic_or_a_short_read() {
     let answer = Arc::new(Mutex::new(String::new()));
     let shared = Arc::clone(&answer);
     let (_, backend) = start(0, move |_, _| shared.lock().unwrap().clone());
-    let config = ProptestConfig {
-        cases: by_tier(64, 1024),
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    };
+    let config = quipu_fixtures::cases(64, 1024);
     let xml = "(</?(ListBucketResult|Contents|Key|Size|IsTruncated)>|&#x?[0-9];|\\PC){0,12}";
     proptest!(config, |(range in "[01]-([1-3]|18446744073709551615)/[34*]", body in "a{0,4}", xml in xml)| {
         *answer.lock().unwrap() = partial(&range, &body);

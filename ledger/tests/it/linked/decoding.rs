@@ -17,7 +17,6 @@ use quipu_ledger::receipt::VerifyPolicy;
 use quipu_ledger::shard::{Batch, Bucket, Ring, SHARD_PROOF_VERSION, ShardProof, ShardRecord};
 use quipu_ledger::step::Step;
 use quipu_ledger::system::system_key;
-use quipu_testkit::by_tier;
 use serde::Serialize;
 
 use crate::generated::names::{CAROL, namespace, put_bytes};
@@ -82,10 +81,7 @@ fn changed_records_steps_and_requests_cause_no_panic() {
         prop::collection::vec(edit, 1..4),
         prop::collection::vec(any::<u8>(), 0..64),
     );
-    let config = ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::with_cases(by_tier(300, 10_000))
-    };
+    let config = quipu_fixtures::cases(300, 10_000);
     let ledger = RefCell::new(ledger);
     let outcome = TestRunner::new(config).run(&cases, |(sample, edits, random)| {
         let (mut ledger, operations) = (ledger.borrow_mut(), sample.get(&samples));

@@ -108,10 +108,7 @@ fn operation() -> impl Strategy<Value = Operation> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        failure_persistence: None,
-        ..ProptestConfig::with_cases(quipu_testkit::by_tier(6, 24))
-    })]
+    #![proptest_config(quipu_fixtures::cases(6, 24))]
 
     #[test]
     fn every_key_is_proven_at_every_height_as_a_map_with_history_has_it(

@@ -12,6 +12,7 @@ use quipu_testkit::wait_for;
 
 use super::Lab;
 use crate::change_request;
+use crate::processes::fetch_block;
 
 const WAIT: Duration = Duration::from_secs(1);
 
@@ -67,8 +68,5 @@ impl Lab {
 
 /// Returns the block with the current membership, if a node responds in time.
 async fn in_force(client: &Client) -> Option<Block> {
-    match client.call(RequestBody::Membership, WAIT).await {
-        Ok(ResponseBody::Block { block: Some(bytes), .. }) => Some(Block::decode(&bytes).unwrap()),
-        _ => None,
-    }
+    fetch_block(client, RequestBody::Membership, WAIT).await.ok()
 }

@@ -16,7 +16,7 @@ use quipu_testkit::wait_for_async;
 use rocksdb::{DB, IteratorMode};
 
 use super::write;
-use crate::processes::Processes;
+use crate::processes::{Processes, fetch_block};
 
 fn raw(dir: &Path) -> DB {
     open_db(&dir.join("data"))
@@ -148,14 +148,11 @@ async fn a_damaged_old_membership_block_is_reported_at_the_start_and_repaired() 
     let learners = [network.join(|_| {}), network.join(|_| {})];
     let client = network.client();
     crate::snapshot::add(&network, &client, &learners[0]).await;
-    let response = client.call(RequestBody::Membership, Duration::from_secs(60)).await;
-    let Ok(ResponseBody::Block { block: Some(bytes), .. }) = response else {
-        panic!("{response:?}")
-    };
+    let block = fetch_block(&client, RequestBody::Membership, Duration::from_secs(60)).await;
+    let old = block.unwrap().header().height;
     crate::snapshot::add(&network, &client, &learners[1]).await;
     write(&network, &client, "key", 80).await;
     network.converged(&client).await;
-    let old = quipu_ledger::block::Block::decode(&bytes).unwrap().header().height;
     network.stop(2);
     change(&network.dir(2), Family::Bodies, old);
     network.launch(2);

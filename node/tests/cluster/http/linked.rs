@@ -5,6 +5,7 @@ use std::path::Path;
 
 use quipu_client::linked::{Ledger, Ledgers, Phase};
 use quipu_crypto::id::NetworkId;
+use quipu_fixtures::generated::names::leg_of;
 use quipu_ledger::asset::AssetAction;
 use quipu_ledger::governance::{GovernanceAction, Level};
 use quipu_ledger::intent::{Intent, Leg, SignedIntent};
@@ -66,11 +67,7 @@ impl Site {
     }
 
     fn leg(&self, operations: Vec<Operation>) -> Leg {
-        Leg {
-            network: self.id(),
-            signer: self.bank.governor.key.public(),
-            operations,
-        }
+        leg_of(self.id(), &self.bank.governor.key, operations)
     }
 
     fn expect_metrics(&self, lines: &[&str]) {

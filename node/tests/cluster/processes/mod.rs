@@ -451,10 +451,14 @@ async fn final_statuses(slots: &[Slot], client: &Client) -> Result<Vec<NodeStatu
 }
 
 async fn block(client: &Client, height: Option<Height>) -> Result<Block, String> {
-    let request = RequestBody::Block { height };
-    match client.call(request, REQUEST_TIMEOUT).await {
+    fetch_block(client, RequestBody::Block { height }, REQUEST_TIMEOUT).await
+}
+
+/// Sends a request whose response is a block. The error describes any other response.
+pub(crate) async fn fetch_block(client: &Client, request: RequestBody, timeout: Duration) -> Result<Block, String> {
+    match client.call(request.clone(), timeout).await {
         Ok(ResponseBody::Block { block: Some(bytes), .. }) => Ok(Block::decode(&bytes).unwrap()),
-        other => Err(format!("block {height:?}: {other:?}")),
+        other => Err(format!("{request:?}: {other:?}")),
     }
 }
 

@@ -12,7 +12,6 @@ use quipu_client::{Client, ClientSettings, Endpoint};
 use quipu_crypto::id::{Height, NetworkId, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_genesis::NodeFile;
-use quipu_ledger::block::Block;
 use quipu_ledger::codec;
 use quipu_ledger::membership::{Membership, Node, NodeRole};
 use quipu_ledger::sync::SignedManifest;
@@ -26,7 +25,7 @@ use tokio::task::JoinHandle;
 
 use self::deceiver::Lie;
 use crate::change_request;
-use crate::processes::{Processes, SHORT_LIFETIME_MS, body, converged, copies};
+use crate::processes::{Processes, SHORT_LIFETIME_MS, body, converged, copies, fetch_block};
 
 const EAGER_BLOCKS: u64 = 50;
 const WAIT: Duration = Duration::from_secs(10);
@@ -98,10 +97,7 @@ async fn grow(network: &Processes, client: &Client, slots: &[Slot], count: u64) 
 /// Adds a node to the membership as a learner, and returns its slot.
 pub(crate) async fn add(network: &Processes, client: &Client, file: &NodeFile) -> Slot {
     wait_for_async("the node is added", async || {
-        let in_force = match client.call(RequestBody::Membership, WAIT).await {
-            Ok(ResponseBody::Block { block: Some(bytes), .. }) => Block::decode(&bytes).unwrap(),
-            other => return Err(other),
-        };
+        let in_force = fetch_block(client, RequestBody::Membership, WAIT).await?;
         let mut membership = in_force.membership().unwrap().clone();
         if let Some(node) = membership
             .node_by_key(&file.key)
@@ -115,9 +111,8 @@ pub(crate) async fn add(network: &Processes, client: &Client, file: &NodeFile) -
         membership.nodes.retain(|node| node.key != file.key);
         membership.nodes.push(learner(&membership, slot, file));
         let request = codec::encode(&change_request::request(&in_force, membership, network.now()));
-        Err(client
-            .call(RequestBody::Change { request }, Duration::from_secs(1))
-            .await)
+        let response = client.call(RequestBody::Change { request }, Duration::from_secs(1));
+        Err(format!("{:?}", response.await))
     })
     .await
 }

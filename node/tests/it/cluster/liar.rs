@@ -5,9 +5,10 @@ use bytes::Bytes;
 use quipu_consensus::block::Block as _;
 use quipu_consensus::message::{VoteRequest, VoteSignature};
 use quipu_crypto::id::BlockId;
+use quipu_fixtures::fixture::vote_statement;
 use quipu_ledger::certificate::{self, Certificate};
 use quipu_ledger::evidence::SignedHeader;
-use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
+use quipu_ledger::vote::{SignatureEntry, VoteStatement};
 use quipu_node::protocol::block::to_wire;
 use quipu_node::protocol::peer::encode_frame;
 use quipu_node::validation::CommitSignature;
@@ -127,12 +128,8 @@ impl Cluster {
         };
         self.lie(voters, &encode_frame(&PeerFrame::Engine(Message::RequestVote(request))));
         let statement = VoteStatement {
-            network: parent.network(),
-            engine: EngineId::Raft,
-            term,
-            candidate: slot,
-            voter: slot,
             last,
+            ..vote_statement(parent, term, slot, slot)
         };
         let votes = self.collect_signatures(parent, statement.hash(), |_, frame| match frame {
             PeerFrame::Engine(Message::VoteAnswer(vote)) if vote.granted && (vote.term, vote.last) == (term, last) => {

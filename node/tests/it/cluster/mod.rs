@@ -410,14 +410,10 @@ impl Cluster {
         self.tickets += 1;
         let mut nonce = [0; 16];
         nonce[..8].copy_from_slice(&self.tickets.to_le_bytes());
+        let (network, expires_at) = (self.genesis.network_id(), TimeMs(BEGIN_MS + self.now + 60_000));
         let body = TransactionBody {
-            version: 1,
-            network: self.genesis.network_id(),
-            sender: self.client.public(),
             nonce,
-            expires_at: TimeMs(BEGIN_MS + self.now + 60_000),
-            operations: vec![operation],
-            memo: Vec::new(),
+            ..fixture::body_of(&self.client, network, expires_at, vec![operation])
         };
         SignedTransaction::sign(body, &self.client).unwrap()
     }

@@ -12,6 +12,8 @@ use quipu_consensus::simulator::checkers::InvariantResult;
 use quipu_consensus::simulator::random::SimRng;
 use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
+use quipu_fixtures::fixture::body_of;
+use quipu_fixtures::generated::names::{put_bytes, require_bytes};
 use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 
@@ -339,19 +341,11 @@ impl Clients {
         let kind = self.random.below(100);
         let key = self.key();
         let value = self.value(kind);
-        let put = |key: &[u8], value: Vec<u8>| Operation::Put {
-            namespace: namespace(),
-            key: key.to_vec(),
-            value,
-        };
+        let put = |key: &[u8], value: Vec<u8>| put_bytes("default", key, &value);
         let operations = match kind {
             0..45 => vec![put(&key, value)],
             45..72 => vec![
-                Operation::Require {
-                    namespace: namespace(),
-                    key: key.clone(),
-                    condition: self.condition(),
-                },
+                require_bytes("default", &key, self.condition()),
                 put(&key, value.clone()),
                 put(&self.key(), value),
             ],
@@ -372,13 +366,13 @@ impl Clients {
         let mut nonce = [0; 16];
         nonce[..8].copy_from_slice(&request.to_le_bytes());
         let body = TransactionBody {
-            version: 1,
-            network: self.founding.genesis.network_id(),
-            sender: sender.public(),
             nonce,
-            expires_at: TimeMs(expires_at),
-            operations,
-            memo: Vec::new(),
+            ..body_of(
+                sender,
+                self.founding.genesis.network_id(),
+                TimeMs(expires_at),
+                operations,
+            )
         };
         let transaction = SignedTransaction::sign(body, sender).unwrap();
         let mut bytes = transaction.bytes().to_vec();

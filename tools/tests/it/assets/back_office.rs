@@ -3,12 +3,13 @@
 use serde_json::{Value, json};
 
 use super::Bank;
+use crate::run::Rows as _;
 use crate::run::{number, said, text, words};
 use crate::site::{replace_file, surroundings};
 
 /// One field of each object, joined by spaces.
 fn column(objects: &Value, field: &str) -> String {
-    Vec::from_iter(objects.as_array().unwrap().iter().map(|it| text(&it[field]))).join(" ")
+    objects.column(field).join(" ")
 }
 
 #[test]

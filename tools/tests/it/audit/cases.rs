@@ -4,7 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use quipu_archive::{Archive, ArchiveWriter, Location, SegmentLength};
-use quipu_crypto::id::{Height, Incarnation};
+use quipu_crypto::id::Height;
+use quipu_crypto::id::Incarnation;
 use quipu_ledger::asset::AssetAction;
 use quipu_ledger::membership::Grant;
 use quipu_ledger::operation::{Condition, Operation};
@@ -209,15 +210,16 @@ pub(crate) fn pay(id: &str, from: &str, to: &str, units: u128) -> Operation {
     instruct(member(from), id, "GBP", AssetAction::Transfer(payment(from, to, units)))
 }
 
-/// Finishes the chain, writes its archive, and returns the segments.
 pub(crate) fn write_archive(mut chain: ExportedChain, folder: &Path) -> Vec<PathBuf> {
+    archive_chain(&mut chain, folder, SegmentLength::new(SEGMENT_BLOCKS).ok());
+    with_extension(folder, "qseg")
+}
+
+/// Finishes `chain`, and writes it into an archive with segments of this length, or of the default one.
+pub(crate) fn archive_chain(chain: &mut ExportedChain, folder: &Path, length: Option<SegmentLength>) {
     let certificate = chain.finish();
     let backend = Location::Directory(folder.to_owned()).connect(|| panic!("a directory needs no settings"));
-    let (network, length) = (
-        chain.blocks[0].header().network,
-        SegmentLength::new(SEGMENT_BLOCKS).ok(),
-    );
-    let archive = Archive::open_or_create(backend.unwrap(), network, length).unwrap();
+    let archive = Archive::open_or_create(backend.unwrap(), chain.tip.network(), length).unwrap();
     let mut writer = ArchiveWriter::open(archive, folder).unwrap();
     for recorded in chain.recorded() {
         writer.push(&recorded).unwrap();
@@ -225,5 +227,4 @@ pub(crate) fn write_archive(mut chain: ExportedChain, folder: &Path) -> Vec<Path
     writer.certify(&certificate).unwrap();
     writer.flush().unwrap();
     assert_eq!(writer.stored().map(Height::next), Some(writer.next_height()));
-    with_extension(folder, "qseg")
 }

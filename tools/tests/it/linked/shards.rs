@@ -85,12 +85,8 @@ async fn write_until(shards: &Shards, writer: usize, stop: &AtomicBool) -> BTree
 }
 
 fn column(listed: &Value, field: &str) -> Vec<usize> {
-    Vec::from_iter(
-        listed["shards"]
-            .rows()
-            .iter()
-            .map(|shard| text(&shard[field]).parse().unwrap()),
-    )
+    let numbers = listed["shards"].column(field);
+    numbers.iter().map(|number| number.parse().unwrap()).collect()
 }
 
 /// Starts `line`, and kills it with SIGKILL once buckets are moving.

@@ -11,8 +11,6 @@ use gateway::{Answer, Proof, Script};
 use quipu_client::linked::{Ledger, Ledgers};
 use quipu_client::{Client, ClientSettings, ProofError, WriteError};
 use quipu_crypto::id::TransactionId;
-use quipu_crypto::key_file;
-use quipu_genesis::ceremony;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::transaction::SignedTransaction;
@@ -20,7 +18,7 @@ use quipu_testkit::Process;
 
 use crate::fixture::signed_by;
 use crate::gateway::two_shards;
-use crate::load::{connect, put};
+use crate::load::put;
 use crate::run::network::Network;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -41,18 +39,13 @@ impl Deceived {
     fn start(network: Network, nodes: &[&str]) -> Self {
         let script = Arc::default();
         let _nodes = Vec::from_iter(nodes.iter().map(|node| gateway::start(&network.path(node), &script)));
-        let (genesis, key) = (network.path("genesis.toml"), network.path("client.key"));
-        let client = connect(&genesis, &key).0;
-        let (genesis, key) = (
-            ceremony::read_complete(&genesis).unwrap(),
-            key_file::read(&key, None).unwrap(),
-        );
+        let ledger = crate::load::ledger(network.dir(), &network.path("client.key"), TIMEOUT);
         network.write("row.csv", "key,value\na,1\n");
         Self {
             _nodes,
             network,
             script,
-            ledger: Ledger::new(genesis, client, key, TIMEOUT),
+            ledger,
         }
     }
 

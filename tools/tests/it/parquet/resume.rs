@@ -8,10 +8,10 @@ use std::process::Command;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use quipu_analytics::tables::{Table, TableWriter, TablesError};
-use quipu_archive::{Archive, ArchiveWriter, Location};
 use quipu_ledger::recorded::RecordedBlock;
 
 use super::chains::write_tables;
+use crate::audit::cases::archive_chain;
 use crate::fixture;
 use crate::generated::chain::ExportedChain;
 use crate::generated::names::ALICE;
@@ -63,16 +63,8 @@ fn one_shot(blocks: &[RecordedBlock]) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// Writes the archive `dir`.
 fn archive(dir: &Path, mut chain: ExportedChain) -> Vec<RecordedBlock> {
-    let (certificate, blocks) = (chain.finish(), chain.recorded());
-    let backend = Location::Directory(dir.to_owned()).connect(|| panic!("a directory has no settings"));
-    let archive = Archive::open_or_create(backend.unwrap(), blocks[0].block().header().network, None);
-    let mut writer = ArchiveWriter::open(archive.unwrap(), dir.parent().unwrap()).unwrap();
-    for block in &blocks {
-        writer.push(block).unwrap();
-    }
-    writer.certify(&certificate).unwrap();
-    writer.flush().unwrap();
-    blocks
+    archive_chain(&mut chain, dir, None);
+    chain.recorded()
 }
 
 fn export(dir: &Path, source: &str, out: &str) -> CommandOutput {

@@ -5,8 +5,9 @@ use quipu_client::linked::{Ledger, Ledgers, LinkedError, Phase, Shards, Written}
 use quipu_client::rules::RulesError;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::TransactionId;
+use quipu_fixtures::generated::names::leg_of;
 use quipu_ledger::governance::GovernanceAction;
-use quipu_ledger::intent::{Intent, Leg, SignedIntent};
+use quipu_ledger::intent::{Intent, SignedIntent};
 use quipu_ledger::link::{Contact, Link};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::shard::{Bucket, Ring, stored_key};
@@ -60,10 +61,12 @@ fn rules_hold_in_intents_and_on_shards() {
 async fn an_intent_declares_reads_and_names_its_rule(here: &Bank, there: &Bank) {
     let ledgers = ledgers_from(here);
     let relay = async |id: &str, order: &str, declares: bool| {
-        let leg = |bank: &Bank, order| Leg {
-            network: bank.governor.network,
-            signer: key_of("ann").public(),
-            operations: shipment(id, "booked", order).into(),
+        let leg = |bank: &Bank, order| {
+            leg_of(
+                bank.governor.network,
+                &key_of("ann"),
+                shipment(id, "booked", order).into(),
+            )
         };
         let mut signed = SignedIntent::new(Intent {
             nonce: [7; 16],
