@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::run::{node_program, said};
 
-const REGENERATE: &str = "cargo test --release -p quipu-tools --test it cli_reference -- --ignored";
+const REGENERATE: &str = "cargo test --release -p quipu-tools --test cli cli_reference -- --ignored";
 
 const INTRODUCTION: &str = "\
 # Command-line reference

@@ -4,6 +4,7 @@
 //! Everything is built with `--release`. The last line counts the tests and checks.
 
 mod background;
+pub(crate) mod changed;
 mod count;
 mod soak;
 
@@ -72,7 +73,7 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
         suite.installation_and_upgrade()?;
         suite.soak(soak::FULL_TIER_MINUTES)?;
     }
-    suite.finish()
+    suite.finish(if full { "full tier" } else { "quick tier" })
 }
 
 /// `cargo xtask soak`.
@@ -80,7 +81,7 @@ pub(crate) fn soak(root: &Path, minutes: u64) -> anyhow::Result<()> {
     let mut suite = Suite::new(root, false)?;
     timed("build", || command::run(&mut suite.compile("build", "--bins --tests")))?;
     suite.soak(minutes)?;
-    suite.finish()
+    suite.finish("soak")
 }
 
 /// Prints a heading, runs `work`, and prints how long it took.
@@ -117,9 +118,8 @@ impl<'a> Suite<'a> {
     }
 
     /// Prints the last line, and fails if a test or check has failed.
-    fn finish(self) -> anyhow::Result<()> {
-        let tier = if self.full { "full" } else { "quick" };
-        println!("\n== done in {} s: {tier} tier", self.started.elapsed().as_secs());
+    fn finish(self, what: &str) -> anyhow::Result<()> {
+        println!("\n== done in {} s: {what}", self.started.elapsed().as_secs());
         println!("{}", self.count);
         ensure!(self.count.failed == 0, "{} tests failed; see above", self.count.failed);
         Ok(())
@@ -143,14 +143,20 @@ impl<'a> Suite<'a> {
 
     /// A cargo command that compiles our crates with the tier's settings; `options` follow `command`.
     fn compile(&self, command: &str, options: &str) -> Command {
-        let mut cargo = self.cargo(&format!("{command} --release --workspace"));
+        let mut cargo = self.compile_only(command);
+        cargo.arg("--workspace").args(options.split(' '));
+        cargo
+    }
+
+    /// Like [`Self::compile`], for the packages that the caller selects.
+    fn compile_only(&self, command: &str) -> Command {
+        let mut cargo = self.cargo(&format!("{command} --release"));
         if !self.full {
             cargo.env("RUSTC_WORKSPACE_WRAPPER", &self.quick_rustc);
             cargo.arg("--target-dir").arg(self.output_folder());
             // Compiled dependencies stay in the usual folder, which both tiers share.
             cargo.env("CARGO_BUILD_BUILD_DIR", &self.target);
         }
-        cargo.args(options.split(' '));
         cargo
     }
 
@@ -160,11 +166,15 @@ impl<'a> Suite<'a> {
         self.count.add(&result);
     }
 
-    fn static_checks(&mut self) {
+    fn check_format(&mut self) {
         self.check("format", |suite| {
             command::run(&mut suite.cargo("fmt --all --check")).context("run `cargo fmt --all`")?;
             Ok(Outcome::Passed)
         });
+    }
+
+    fn static_checks(&mut self) {
+        self.check_format();
         self.check("Python lints and types", |suite| {
             lint::python(suite.root, &suite.environment)
         });

@@ -80,6 +80,9 @@ enum Task {
         /// release.
         #[arg(long)]
         full: bool,
+        /// Check only the files that differ from this commit, and their crates [default: HEAD]. Says what it left out.
+        #[arg(long, value_name = "COMMIT", num_args = 0..=1, default_missing_value = "HEAD", conflicts_with = "full")]
+        changed: Option<String>,
     },
     /// Repeat the simulators, the property tests and the chaos tests with new seeds, until one fails.
     Soak {
@@ -175,7 +178,10 @@ fn run(task: &Task) -> anyhow::Result<()> {
     let root = workspace_root()?;
     match task {
         Task::Setup { check, full } => setup::run(&root, *check, *full),
-        Task::Test { full } => ci::run(&root, *full),
+        Task::Test { full, changed } => match changed {
+            Some(commit) => ci::changed::run(&root, commit),
+            None => ci::run(&root, *full),
+        },
         Task::Soak { minutes } => ci::soak(&root, *minutes),
         Task::Demo { programs, keep } => demo::run(&root, programs.as_deref(), *keep),
         Task::Manual { pages, programs } => manual_test::run(&root, pages, programs.as_deref()),
