@@ -527,10 +527,13 @@ impl Client {
     /// Closes all connections, and waits briefly until the nodes have been notified.
     pub async fn close(&self) {
         let router = self.router();
-        for node in &router.nodes {
-            node.disconnect();
+        let notified = join_all(router.nodes.iter().map(RemoteNode::disconnect));
+        // The sockets would also wait out QUIC's draining period, which is about 90 ms even on loopback.
+        tokio::select! {
+            biased;
+            () = router.dialler.close() => {}
+            _ = notified => {}
         }
-        router.dialler.close().await;
     }
 
     fn router(&self) -> Arc<RequestRouter> {

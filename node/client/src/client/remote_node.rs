@@ -20,6 +20,9 @@ use crate::Endpoint;
 use crate::protocol::{AnyRequestBody, CloseCode, RETRY_AFTER_MS, Rejection, RequestBody, ResponseBody};
 use crate::transport::tls::negotiated_protocol;
 
+/// How often a closing client checks whether it has told a node.
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
 /// Why an attempt at one node got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum AttemptError {
@@ -239,8 +242,21 @@ impl RemoteNode {
         link.as_ref().filter(|link| !link.is_closed()).cloned()
     }
 
-    /// Drops this node's reference to its connection.
-    pub(crate) fn disconnect(&self) {
-        *self.link.write() = None;
+    /// Closes this node's connection. The future completes once the packet that tells the node has been sent.
+    pub(crate) fn disconnect(&self) -> impl Future<Output = ()> + use<> {
+        let link = self.link.write().take().filter(|link| !link.is_closed());
+        let closed = link.map(|link| {
+            let sent = link.connection.stats().udp_tx.datagrams;
+            link.connection.close(quinn::VarInt::from_u32(0), b"");
+            (link.connection.clone(), sent)
+        });
+        async move {
+            loop {
+                tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+                if (closed.as_ref()).is_none_or(|(connection, sent)| connection.stats().udp_tx.datagrams > *sent) {
+                    return;
+                }
+            }
+        }
     }
 }
