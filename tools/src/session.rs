@@ -14,7 +14,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
+use quipu_client::protocol::{Consistency, ResponseBody};
 use quipu_client::{Client, ClientSettings, Endpoint, KnownNetwork, Reader, SeedNode};
 use quipu_crypto::id::Height;
 use quipu_genesis::{Genesis, ceremony};
@@ -190,11 +190,6 @@ impl Session {
             Height::ZERO => Some(self.genesis.membership().clone()),
             height => reader.block(height).await.ok()?.block().membership().cloned(),
         }
-    }
-
-    /// Sends a request to any node. An "unavailable" response becomes an error.
-    pub(crate) async fn call(&self, request: RequestBody, timeout: Duration) -> Result<ResponseBody, CliError> {
-        Ok(self.client.reader(timeout).call(request).await?)
     }
 }
 
