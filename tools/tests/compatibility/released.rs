@@ -1,8 +1,9 @@
 //! Full tier: the released programs and clients, run against today's nodes.
 //!
-//! `cargo xtask test --full` builds each release from git history, and runs these tests with two variables:
+//! `cargo xtask test --full` builds each release from git history, and runs these tests with three variables:
 //! - `QUIPU_RELEASED_PROGRAMS`: the folder with its `quipu` and `quipu-node`.
 //! - `QUIPU_RELEASED_SOURCE`: its source tree, after `npm ci` in `tools/clients/typescript`.
+//! - `QUIPU_RELEASED_STORE_FORMAT`: the format of its stores at level 0. The default is 3.
 //!
 //! `tools/xtask/src/released.rs` lists the releases, and the modules that do not apply to each.
 

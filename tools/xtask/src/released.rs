@@ -3,6 +3,7 @@
 //! A release is compiled with today's flags and profiles in today's build folder, so cargo reuses every dependency that
 //! is the same in both. It compiles the others, such as the RocksDB of `cee339a`, which has an older zstd.
 
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,21 +15,35 @@ use crate::{command, setup};
 /// A commit whose programs, clients and data must keep working.
 pub(crate) struct Release {
     pub(crate) commit: &'static str,
+    /// The format of its stores at protocol level 0.
+    store_format: u32,
     /// The tests of `tools/tests/compatibility` that do not apply to it.
     pub(crate) skipped_tests: &'static [&'static str],
 }
 
 /// The release whose Rust API is checked. It has kept that of the earlier ones.
 pub(crate) const LATEST: Release = Release {
-    commit: "f71a5ca",
-    // These need a release that does not know protocol levels.
-    skipped_tests: &["released::levels::", "released::system::"],
+    commit: "5be288a",
+    store_format: 5,
+    // These need a release that lacks some of today's protocol levels.
+    skipped_tests: &[
+        "released::levels::",
+        "released::system::",
+        "released::linked::the_released_cli_",
+    ],
 };
 
-pub(crate) const ALL: [Release; 2] = [
+pub(crate) const ALL: [Release; 3] = [
     Release {
         commit: "cee339a",
+        store_format: 3,
         skipped_tests: &["released::differential::", "released::linked::", "released::private::"],
+    },
+    Release {
+        commit: "f71a5ca",
+        store_format: 3,
+        // These need a release that does not know protocol levels.
+        skipped_tests: &["released::levels::", "released::system::"],
     },
     LATEST,
 ];
@@ -37,8 +52,8 @@ pub(crate) const ALL: [Release; 2] = [
 pub(crate) const NO_HISTORY: Outcome =
     Outcome::Skipped("the released commit is not in this clone; run `git fetch --unshallow`");
 
-/// The variables that tell `tools/tests/compatibility` where the release is.
-type Variables = [(&'static str, PathBuf); 2];
+/// The variables that tell `tools/tests/compatibility` about the release.
+type Variables = [(&'static str, OsString); 3];
 
 impl Release {
     /// Builds the programs and the TypeScript client inside the target folder, where later runs find them built.
@@ -53,8 +68,9 @@ impl Release {
         let source = folder.join("source");
         setup::javascript::install_package(&source.join("tools/clients/typescript"), environment);
         Ok(Some([
-            ("QUIPU_RELEASED_PROGRAMS", folder.join("release")),
-            ("QUIPU_RELEASED_SOURCE", source),
+            ("QUIPU_RELEASED_PROGRAMS", folder.join("release").into()),
+            ("QUIPU_RELEASED_SOURCE", source.into()),
+            ("QUIPU_RELEASED_STORE_FORMAT", self.store_format.to_string().into()),
         ]))
     }
 

@@ -5,6 +5,7 @@ use std::process::Command;
 use quipu_ledger::asset::AssetAction;
 
 use super::network::{released, status_of};
+use super::paxos::run_python_verifier;
 use super::source;
 use crate::payments::{account, euro, payment, submit_command};
 use crate::run::network::Network;
@@ -123,13 +124,6 @@ fn use_released_cli(network: &Network, payment: &str, height: &str) {
     assert_eq!(records["entries"].as_array().unwrap().len(), 4);
     run(0, "proof verify balances.proof --genesis genesis.toml");
     for (kind, file) in [("receipt", "payment.receipt"), ("proof", "balances.proof")] {
-        let mut verifier = Command::new("python3");
-        verifier.arg("-B").arg(source("tools/verifiers/verify.py"));
-        said(
-            verifier
-                .args([kind, file, "--genesis", "genesis.toml"])
-                .current_dir(network.dir()),
-        )
-        .expect(0);
+        run_python_verifier(network, &[kind, file]);
     }
 }

@@ -7,7 +7,7 @@ use std::fs;
 use quipu_testkit::wait_for;
 use serde_json::{Value, json};
 
-use super::network::{Version, assert_runs, released, restart_as, start_named_network, status_of};
+use super::network::{Version, assert_runs, released, restart_as, start_named_network, status_of, stores_are_migrated};
 use super::rollback::assert_release_refuses;
 use super::upgrade::{stop_and_verify, upgrade_under_load};
 use crate::run::network::Network;
@@ -77,7 +77,9 @@ fn rolling_upgrade_at_level_3_with_paxos_and_archive_peers() {
     }
 
     stop_and_verify(&east, height);
-    assert_release_refuses(&east, "node1", 6);
+    if stores_are_migrated() {
+        assert_release_refuses(&east, "node1", 6);
+    }
     west.down();
     let linked = format!("--linked {0}/node1 {0}/genesis.toml", west.dir().display());
     let intents = &east.ok(&format!("verify node1 --genesis genesis.toml {linked}"))["intents"];

@@ -22,9 +22,11 @@ pub(super) enum Version {
 
 impl Version {
     /// The format of this version's stores at level 0.
-    pub(super) const fn store_format(self) -> u32 {
+    pub(super) fn store_format(self) -> u32 {
         match self {
-            Self::Released => 3,
+            Self::Released => quipu_testkit::number("QUIPU_RELEASED_STORE_FORMAT", 3)
+                .try_into()
+                .unwrap(),
             Self::Current => 5,
         }
     }
@@ -43,6 +45,11 @@ impl Version {
             Self::Current => node_program().canonicalize().unwrap(),
         }
     }
+}
+
+/// Whether today's nodes convert the release's stores to a format that the release cannot open.
+pub(super) fn stores_are_migrated() -> bool {
+    Version::Released.store_format() < Version::Current.store_format()
 }
 
 /// Runs the released CLI. Arguments are split at spaces, and any node that it starts is a released one.
@@ -109,7 +116,7 @@ pub(super) fn start_learner(network: &Network, name: &str, version: Version) -> 
 /// store, it verifies an export.
 pub(super) fn verify_with_release(network: &Network, name: &str) -> Value {
     let mut copy = name.to_owned();
-    if store_format(&network.path(name)) >= Version::Current.store_format() {
+    if stores_are_migrated() && store_format(&network.path(name)) >= Version::Current.store_format() {
         copy += ".export";
         network.ok(&format!("export {name} --out {copy}"));
     }

@@ -1,4 +1,4 @@
-//! The released verifiers on the disclosure of a private value. They know neither rules nor private values.
+//! The released verifiers on the disclosure of a private value. Those of `f71a5ca` know neither rules nor private values.
 
 use std::fs;
 

@@ -11,7 +11,7 @@ use quipu_testkit::{Process, wait_for};
 
 use super::network::{
     Version, contact, init_snapshot_learner, make_leader, released, restart_as, start_learner, start_released_network,
-    status_of,
+    status_of, stores_are_migrated,
 };
 use super::program;
 use crate::cluster::NODES;
@@ -39,9 +39,11 @@ fn nodes_go_back_by_joining_again_and_from_an_old_backup() {
 
     let new_backup = create_backup(&network, "node1");
     network.ok("network stop node1");
-    assert_release_refuses(&network, "node1", 5);
-    let refused = released(&network, &format!("backup verify {new_backup} --genesis genesis.toml"));
-    assert!(refused.code != Some(0) && (refused.out + &refused.err).contains("format 5"));
+    if stores_are_migrated() {
+        assert_release_refuses(&network, "node1", 5);
+        let refused = released(&network, &format!("backup verify {new_backup} --genesis genesis.toml"));
+        assert!(refused.code != Some(0) && (refused.out + &refused.err).contains("format 5"));
+    }
 
     // Every peer runs today's program, so the snapshot comes from a migrated store.
     init_snapshot_learner(&network, "joined");
