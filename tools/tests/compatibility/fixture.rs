@@ -43,6 +43,10 @@ archives! {
     level_5_format_1 = ("be63aa6-level-5", 1);
     level_5_format_2 = ("be63aa6-level-5", 2);
     store_5_6 = ("62d563c-store-5-6", 2);
+    level_4_5be288a = ("5be288a-level-4", 2);
+    level_5_5be288a = ("5be288a-level-5", 2);
+    store_5_6_5be288a = ("5be288a-store-5-6", 2);
+    services_5be288a = ("5be288a-services", 2);
 }
 
 /// A private copy of one archive. `make-fixtures.sh` lists its contents.
@@ -54,14 +58,21 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     fn unpack(folder: &'static str, format: u8) -> Self {
-        let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/fixtures");
-        let archive = fixtures.join(format!("{folder}/format-{format}.tar.gz"));
         let dir = tempfile::tempdir().unwrap();
-        run::said(Command::new("tar").arg("-xzf").arg(archive).current_dir(&dir)).expect(0);
         let fixture = Self { dir, folder, format };
+        fixture.add(&format!("{folder}/format-{format}"));
         let genesis = fixture.json(&["genesis", "show", "genesis.toml"]);
         assert_eq!(genesis["format"], format.to_string());
         fixture
+    }
+
+    /// Unpacks `fixtures/<name>.tar.gz` into this fixture's folder.
+    pub(crate) fn add(&self, name: &str) {
+        let archive = format!(
+            "{}/tests/compatibility/fixtures/{name}.tar.gz",
+            env!("CARGO_MANIFEST_DIR")
+        );
+        run::said(Command::new("tar").args(["-xzf", &archive]).current_dir(self.dir())).expect(0);
     }
 
     pub(crate) fn dir(&self) -> &Path {
@@ -85,15 +96,19 @@ impl Fixture {
         file
     }
 
-    /// Runs today's `quipu` in the fixture's folder, with JSON output and the member `client` as the default identity.
-    pub(crate) fn quipu(&self, arguments: &[&str]) -> CommandOutput {
+    /// Today's `quipu` in the fixture's folder, with JSON output and the member `client` as the default identity.
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = run::command(self.dir(), &[&["--timeout", "60s"], arguments].concat());
         command
             .env("QUIPU_OUTPUT", "json")
             .env("QUIPU_NETWORK", "genesis.toml")
             .env("QUIPU_KEY", "client.key")
             .env("QUIPU_PASSPHRASE", PASSPHRASE);
-        run::said(&mut command)
+        command
+    }
+
+    pub(crate) fn quipu(&self, arguments: &[&str]) -> CommandOutput {
+        run::said(&mut self.command(arguments))
     }
 
     /// Runs a command that must succeed, and returns its output.

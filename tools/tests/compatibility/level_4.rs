@@ -7,8 +7,8 @@ use crate::level_1::verify_with_python;
 use crate::run::web::python_is_there;
 use crate::run::words;
 
-test_fixtures!(node_continues, quick: [level_4_format_2], full: [level_4_format_1]);
-test_fixtures!(backups_exports_and_receipts_open, quick: [level_4_format_1], full: [level_4_format_2]);
+test_fixtures!(node_continues, quick: [level_4_5be288a], full: [level_4_format_1, level_4_format_2]);
+test_fixtures!(backups_exports_and_receipts_open, quick: [level_4_format_1], full: [level_4_format_2, level_4_5be288a]);
 
 fn node_continues(fixture: &Fixture) {
     fixture.replay("stopped-verify");

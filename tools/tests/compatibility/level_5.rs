@@ -6,8 +6,8 @@ use crate::fixture::{Fixture, tip};
 use crate::level_1::verify_with_python;
 use crate::run::web::python_is_there;
 
-test_fixtures!(node_continues, quick: [level_5_format_2], full: [level_5_format_1]);
-test_fixtures!(copies_and_files_open, quick: [level_5_format_2], full: [level_5_format_1]);
+test_fixtures!(node_continues, quick: [level_5_5be288a], full: [level_5_format_1, level_5_format_2]);
+test_fixtures!(copies_and_files_open, quick: [level_5_5be288a], full: [level_5_format_1, level_5_format_2]);
 
 fn node_continues(fixture: &Fixture) {
     fixture.replay("stopped-verify");

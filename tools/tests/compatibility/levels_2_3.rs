@@ -14,7 +14,11 @@ const LEDGERS: [&str; 4] = ["east", "west", "net/shard1", "net/shard2"];
 
 test_fixtures!(every_kind_of_copy_verifies_with_its_intents, quick: [f71a5ca_levels_2_3], full: [levels_2_3]);
 test_fixtures!(intent_files_receipts_and_shard_proofs_verify, quick: [levels_2_3, f71a5ca_levels_2_3], full: []);
-test_fixtures!(nodes_and_peers_continue, quick: [f71a5ca_levels_2_3], full: []);
+
+#[test]
+fn nodes_and_peers_continue_with_the_journal_and_tables_of_5be288a() {
+    nodes_and_peers_continue("5be288a-journal-settings-tables");
+}
 
 fn every_kind_of_copy_verifies_with_its_intents(fixture: &Fixture) {
     let expected = [
@@ -65,7 +69,10 @@ fn intent_files_receipts_and_shard_proofs_verify(fixture: &Fixture) {
 }
 
 /// One test covers all of it, because the ledgers and peers of a fixture have fixed addresses.
-fn nodes_and_peers_continue(fixture: &Fixture) {
+/// `addition` names an archive that `journal-settings-tables.sh` wrote.
+fn nodes_and_peers_continue(addition: &str) {
+    let fixture = &crate::fixture::f71a5ca_levels_2_3();
+    fixture.add(addition);
     open_tables_and_backup_settings(fixture);
     let _addresses = fixture.lock_addresses();
     let peers = [1, 2, 3].map(|index| start_peer(fixture, index));
@@ -106,18 +113,8 @@ fn nodes_and_peers_continue(fixture: &Fixture) {
     }
 }
 
-/// Adds the files that `journal-settings-tables.sh` describes, and uses those that need no running node.
+/// Uses those files of `journal-settings-tables.sh` that need no running node.
 fn open_tables_and_backup_settings(fixture: &Fixture) {
-    let archive = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/tests/compatibility/fixtures/journal-settings-tables.tar.gz"
-    );
-    crate::run::said(
-        std::process::Command::new("tar")
-            .args(["-xzf", archive])
-            .current_dir(fixture.dir()),
-    )
-    .expect(0);
     let continued = fixture.run("export net/shard1/node1 --format parquet --out tables");
     assert_eq!([&continued["added_blocks"], &continued["restored_files"]], ["0", "0"]);
     fixture.run("backup restore backup spare --genesis west/genesis.toml --address 127.0.0.1:4700");
@@ -177,6 +174,12 @@ fn finish_move(fixture: &Fixture) {
 
 mod full_tier {
     use super::*;
+
+    #[test]
+    #[ignore = "full tier: the quick tier runs this check on another fixture"]
+    fn nodes_and_peers_continue_with_the_journal_and_tables_of_d6c0343() {
+        nodes_and_peers_continue("journal-settings-tables");
+    }
 
     #[test]
     #[ignore = "full tier: peers and commands first wait for a node to answer"]

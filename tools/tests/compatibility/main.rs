@@ -2,8 +2,10 @@
 //!
 //! Both tiers open fixtures that a release wrote: node directories (`stores`), backups and exports (`copies`), and
 //! smaller files (`files`). `make-fixtures.sh` describes the fixtures and how to add more. `level_1` does the same for
-//! an upgraded chain, and `levels_2_3` for linked ledgers, shards and archive peers. `forged` changes a chain as
-//! dishonest voters would. The full tier (`released`) also runs the released programs themselves against today's nodes.
+//! an upgraded chain, and `levels_2_3` for linked ledgers, shards and archive peers. `services` continues with a
+//! vault, a gateway's directory and a mirror. `forged` changes a chain as dishonest voters would.
+//!
+//! The full tier (`released`) also runs the released programs themselves against today's nodes.
 //!
 //! If one of these tests fails, fix the product. Do not regenerate the fixtures.
 #![allow(
@@ -53,5 +55,6 @@ mod payments;
 mod released;
 #[path = "../run/mod.rs"]
 mod run;
+mod services;
 mod stores;
 mod witnesses;

@@ -3,11 +3,12 @@
 use crate::cluster::Cluster;
 use crate::copies::restore;
 use crate::files::{resubmit_transactions, sign_and_send_request};
-use crate::fixture::{self, Fixture, store_format, tip};
+use crate::fixture::{Fixture, store_format, tip};
 use crate::run::number;
 
 test_fixtures!(stopped_nodes_open_and_continue, quick: [cee339a_format_1], full: [cee339a_format_2, f71a5ca_paxos]);
 test_fixtures!(killed_nodes_recover_and_continue, quick: [f71a5ca_paxos], full: [cee339a_format_1, cee339a_format_2]);
+test_fixtures!(store_formats_5_and_6_open_and_continue, quick: [store_5_6_5be288a], full: [store_5_6]);
 
 fn stopped_nodes_open_and_continue(fixture: &Fixture) {
     fixture.replay("stopped-verify");
@@ -32,9 +33,7 @@ fn killed_nodes_recover_and_continue(fixture: &Fixture) {
     fixture.verify("killed/node1", &tip(&reports[0][0]));
 }
 
-#[test]
-fn store_formats_5_and_6_open_and_continue() {
-    let fixture = &fixture::store_5_6();
+fn store_formats_5_and_6_open_and_continue(fixture: &Fixture) {
     restore(fixture, "backup", &tip(&fixture.replay("backup")[0][0]));
     for (folder, format) in [("stopped", 5), ("killed", 6)] {
         assert_eq!(store_format(&fixture.path(folder).join("node1")), format);

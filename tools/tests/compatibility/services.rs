@@ -1,0 +1,55 @@
+//! The files that `services.sh` describes: today's programs continue with a vault, a gateway's directory and a mirror.
+
+use std::fs;
+
+use quipu_testkit::{Process, http, reserve_address};
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+use crate::fixture::{self, Fixture};
+use crate::json::assert_compatible;
+use crate::run::words;
+
+#[test]
+fn a_vault_a_gateway_and_a_mirror_continue() {
+    let fixture = &fixture::services_5be288a();
+    let _cluster = Cluster::start(fixture, "stopped");
+    fixture.replay("content");
+    fixture.run("tx put parcel bob --if-value alice");
+    repeat_the_gateways_put(fixture);
+
+    let [continued, new] = ["mirror.db", "new.db"].map(|file| {
+        fixture.json(&["mirror", file]);
+        let database = rusqlite::Connection::open(fixture.path(file)).unwrap();
+        let query = "SELECT group_concat(transaction_id || hex(key) || hex(value) ORDER BY namespace, key) FROM state";
+        database.query_row(query, [], |row| row.get::<_, String>(0)).unwrap()
+    });
+    assert_eq!(continued, new);
+}
+
+/// The gateway must answer from its stored idempotency key, and leave the newer value alone.
+fn repeat_the_gateways_put(fixture: &Fixture) {
+    let (address, read) = (reserve_address(), |name| {
+        fs::read_to_string(fixture.path(name)).unwrap()
+    });
+    let line = format!("gateway --dir gateway --listen {address} --retention 876000h");
+    let gateway = Process::spawn(fixture.command(&words(&line)), &fixture.path("gateway.log"));
+    gateway.wait_until("the gateway is ready", || {
+        http::request(address, "GET /readyz", &[], b"").is_ok_and(|response| response.status == 200)
+    });
+    let bearer = format!("Bearer {}", read("gateway/token").trim());
+    let headers = [
+        ("Authorization", &*bearer),
+        ("Idempotency-Key", "\"first\""),
+        ("Content-Type", "application/json"),
+    ];
+    let answer = http::request(
+        address,
+        "PUT /v1/state/default/parcel",
+        &headers,
+        br#"{"value": "alice"}"#,
+    );
+    let stored: Value = serde_json::from_str(&read("gateway.answer")).unwrap();
+    assert_compatible(&stored, &answer.unwrap().expect(200), "the repeated put");
+    assert_eq!(fixture.run("get parcel")["value"], "bob");
+}
