@@ -1,11 +1,10 @@
 //! Runner for the independent verifier, `tools/verifiers/verify.py`, if a suitable Python is installed.
 #![allow(clippy::print_stdout, reason = "tests say what they leave out")]
 
-use std::fmt::Write as _;
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
-use std::sync::OnceLock;
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::{LazyLock, Mutex, OnceLock};
 
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
@@ -35,19 +34,24 @@ pub fn verify_vectors(vectors: &Path) -> Output {
 
 /// The height of the first block that breaks a rule of the chain.
 pub fn first_false_block(blocks: &[Block]) -> Option<Height> {
-    let mut python = script("judge_chain.py");
-    let mut python = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let lines = blocks.iter().fold(String::new(), |mut lines, block| {
-        writeln!(lines, "{}", hex::encode(block.encode())).unwrap();
-        lines
+    // One interpreter judges all chains. It ends with this process, when its standard input is closed.
+    static JUDGE: LazyLock<Mutex<Child>> = LazyLock::new(|| {
+        let mut python = script("judge_chain.py");
+        python.stdin(Stdio::piped()).stdout(Stdio::piped());
+        Mutex::new(python.stderr(Stdio::piped()).spawn().unwrap())
     });
-    python.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
-    let output = python.wait_with_output().unwrap();
-    assert!(output.status.success());
-    let said = String::from_utf8(output.stdout).unwrap();
+    let mut judge = JUDGE.lock().unwrap();
+    let blocks = Vec::from_iter(blocks.iter().map(|block| hex::encode(block.encode())));
+    writeln!(judge.stdin.as_mut().unwrap(), "{}", blocks.join(" ")).unwrap();
+    let mut said = String::new();
+    if BufReader::new(judge.stdout.as_mut().unwrap())
+        .read_line(&mut said)
+        .unwrap()
+        == 0
+    {
+        judge.stderr.as_mut().unwrap().read_to_string(&mut said).unwrap();
+        panic!("the independent verifier has exited: {said}");
+    }
     println!("another program: {said}");
-    said.split(' ')
-        .next()
-        .and_then(|height| height.parse().ok())
-        .map(Height)
+    said.split_once(' ').map(|(height, _)| Height(height.parse().unwrap()))
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use quipu_fixtures::linked::pay;
 use quipu_ledger::asset::{self, Amount, AssetAction, AssetDefinition, Instruction};
@@ -31,8 +33,12 @@ pub fn python(script: &str) -> Command {
 }
 
 pub fn has_python() -> bool {
+    // Only a success is remembered, so that each test reports its own skip.
+    static IS_THERE: AtomicBool = AtomicBool::new(false);
     let reason = "no Python 3.11 or later with blake3 and cryptography";
-    can_run("python3", &["-P", "-c", "import blake3, cryptography"], reason)
+    let is_there = IS_THERE.load(Relaxed) || can_run("python3", &["-P", "-c", "import blake3, cryptography"], reason);
+    IS_THERE.store(is_there, Relaxed);
+    is_there
 }
 
 /// Runs `verify.py export`, checks its exit code, and returns what it printed.
