@@ -1,6 +1,7 @@
 //! State sync with Byzantine peers: invalid data is detected, attributed to its sender, and fetched from another peer.
 
 use std::fmt::Debug;
+use std::sync::LazyLock;
 
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -299,6 +300,16 @@ fn that_others_are_ahead_is_believed_of_their_certified_headers_alone() {
     assert_eq!((outlook.height(), own.tip().height), (LAST, Height(60)));
 }
 
+/// One honest message of each kind: headers, blocks, a manifest and a chunk.
+static MESSAGES: LazyLock<(HeaderBatch, Vec<BackfillBlock>, SignedManifest, Vec<u8>)> = LazyLock::new(|| {
+    let store = &source().store;
+    let image = StateSnapshot::take(store).unwrap().unwrap();
+    let headers = store.header_run(Height(1)).unwrap().unwrap();
+    let blocks = store.backfill_blocks(Height(100), Height(101), 1).unwrap();
+    let chunk = image.chunk(image.manifest().chunks[0]).unwrap().unwrap();
+    (headers, blocks, image.manifest().clone().sign(&node_key(0)), chunk)
+});
+
 proptest! {
     /// What comes from others is read or refused: it never panics, and there is one encoding for one meaning.
     #[test]
@@ -318,12 +329,11 @@ proptest! {
             }
             Ok(())
         }
-        let store = &source().store;
-        check(&store.header_run(Height(1)).unwrap().unwrap(), at, flip, cut)?;
-        check(&store.backfill_blocks(Height(100), Height(101), 1).unwrap(), at, flip, cut)?;
-        let image = StateSnapshot::take(store).unwrap().unwrap();
-        check(&image.manifest().clone().sign(&node_key(0)), at, flip, cut)?;
-        let mut chunk = image.chunk(image.manifest().chunks[0]).unwrap().unwrap();
+        let (headers, blocks, manifest, chunk) = &*MESSAGES;
+        check(headers, at, flip, cut)?;
+        check(blocks, at, flip, cut)?;
+        check(manifest, at, flip, cut)?;
+        let mut chunk = chunk.clone();
         let place = at.index(chunk.len());
         chunk[place] ^= flip;
         let _refused = Chunk::decode(&chunk);

@@ -188,7 +188,7 @@ fn nothing_executed_is_cut_off() {
 
 #[test]
 fn terms_are_found_wherever_they_begin() {
-    for pattern in 0_u32..256 {
+    for pattern in (0_u32..256).filter(|pattern| pattern % 16 == 5 || [0, 128, 255].contains(pattern)) {
         let openings: Vec<bool> = (0..8).map(|bit| pattern >> bit & 1 == 1).collect();
         let blocks = chain(&openings);
         let mut expected: Vec<(Term, Height)> = Vec::new();
@@ -198,12 +198,10 @@ fn terms_are_found_wherever_they_begin() {
                 expected.push((id.term, id.height));
             }
         }
-        if pattern % 16 == 5 || pattern == 0 || pattern == 255 || pattern == 128 {
-            let dir = tempfile::tempdir().unwrap();
-            let store = create(dir.path(), &blocks[0]);
-            store.write_log(&append(&blocks[1..]), false).unwrap();
-            assert_eq!(store.terms().unwrap(), expected, "{openings:?}");
-        }
+        let dir = tempfile::tempdir().unwrap();
+        let store = create(dir.path(), &blocks[0]);
+        store.write_log(&append(&blocks[1..]), false).unwrap();
+        assert_eq!(store.terms().unwrap(), expected, "{openings:?}");
     }
 }
 
