@@ -6,28 +6,27 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 use std::io;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quipu_client::ClientError;
 use quipu_client::change_request::RequestFileError;
 use quipu_client::protocol::{ChangeRejection, CloseCode, Rejection, Unavailable};
 use quipu_client::rules::RuleRefusal;
-use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file::KeyFileError;
 use quipu_crypto::signer::{SignerError, SignerErrorKind};
 use quipu_genesis::ReadError;
 use quipu_genesis::ceremony::SignError;
 use quipu_genesis::file::FileError;
-use quipu_genesis::text::write_time;
+pub(crate) use quipu_genesis::text::write_time as time_text;
 use quipu_ledger::codec::DecodeError;
 use quipu_ledger::display::escape_inline;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::rule_list::Refusal;
 use quipu_ledger::transaction::SigningError;
+use quipu_node::clock;
 use quipu_node::passphrase::PassphraseFileError;
 
 /// Clock skew up to which the network's time is not reported as being ahead.
-const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(60);
+const CLOCK_SKEW_TOLERANCE_MS: u64 = 60_000;
 
 /// The hint for an operating system error while reading or writing a store.
 pub(crate) const ENVIRONMENT_HINT: &str = "this is a problem of the system, not of the data; check the limit on \
@@ -36,6 +35,10 @@ pub(crate) const ENVIRONMENT_HINT: &str = "this is a problem of the system, not 
 
 /// The hint for a chain above this program's protocol level.
 pub(crate) const UPGRADE_HINT: &str = "install a later version of Quipu; this is no sign of damage";
+
+/// The hint for a response that this program does not understand.
+pub(crate) const PROTOCOL_HINT: &str =
+    "the node uses a different protocol version; use the quipu binary from the node's release";
 
 /// The category of an error, which determines the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,6 +137,13 @@ impl CliError {
     /// Whether the ssh-agent has failed, which says nothing about the network.
     pub(crate) fn is_from_agent(&self) -> bool {
         self.code == "no_agent" || self.code.starts_with("agent_")
+    }
+
+    /// Replaces the message, and keeps the codes and the hint.
+    #[must_use]
+    pub(crate) fn with_message(mut self, message: impl Display) -> Self {
+        self.message = message.to_string();
+        self
     }
 
     /// Puts `context` and a colon before the message.
@@ -306,8 +316,7 @@ impl From<ClientError> for CliError {
                     format!("{message}; the key used was {key}"),
                 )
                 .hint("choose a member's key with --key or QUIPU_KEY, or have an administrator enrol this one"),
-                CloseCode::Protocol => Self::general("protocol", message)
-                    .hint("the node uses a different protocol version; use the quipu binary from the node's release"),
+                CloseCode::Protocol => Self::general("protocol", message).hint(PROTOCOL_HINT),
                 CloseCode::Stopping | CloseCode::Replaced | CloseCode::Full => {
                     Self::new(ExitKind::Unavailable, "refused", message).hint("try again in a moment")
                 }
@@ -318,13 +327,9 @@ impl From<ClientError> for CliError {
                      and uses no HTTP proxy",
             ),
             ClientError::Unresolved { .. } => Self::new(ExitKind::Unavailable, "unresolved", message),
-            ClientError::Protocol { .. } => Self::general("protocol", message)
-                .hint("the node uses a different protocol version; use the quipu binary from the node's release"),
+            ClientError::Protocol { .. } => Self::general("protocol", message).hint(PROTOCOL_HINT),
             ClientError::Setup(_) => match error.signer_error() {
-                Some(cause) => Self {
-                    message,
-                    ..cause.into()
-                },
+                Some(cause) => Self::from(cause).with_message(message),
                 None => Self::general("client", message),
             },
         }
@@ -348,16 +353,10 @@ pub(crate) fn rejection_text(rejection: &Rejection) -> String {
     }
 }
 
-/// Whether `time` is ahead of this machine's clock by more than [`CLOCK_SKEW_TOLERANCE`].
-fn is_ahead(time: TimeMs) -> bool {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Duration::from_millis(time.get()) > now.saturating_add(CLOCK_SKEW_TOLERANCE)
-}
-
 impl From<Rejection> for CliError {
     fn from(rejection: Rejection) -> Self {
         let hint = match &rejection {
-            Rejection::Expired { now, .. } if is_ahead(*now) => {
+            Rejection::Expired { now, .. } if now.since(clock::wall()) > CLOCK_SKEW_TOLERANCE_MS => {
                 "the network's time is ahead of this machine's: its genesis is dated in the future, or this clock is \
                  behind; compare with `quipu genesis show`, or sign again with a longer --expires-in"
             }
@@ -427,32 +426,24 @@ impl From<Unavailable> for CliError {
     }
 }
 
-/// A time as RFC 3339.
-pub(crate) fn time_text(time: TimeMs) -> String {
-    write_time(time)
-}
-
 #[cfg(test)]
 mod tests {
+    use quipu_crypto::id::TimeMs;
+
     use super::*;
 
     #[test]
     fn times_are_told_as_dates_and_a_network_ahead_is_noticed() {
         let expires_at = TimeMs(1_700_000_000_000);
-        let past = CliError::from(Rejection::Expired {
-            expires_at,
-            now: TimeMs(1_700_000_001_000),
-        });
+        let expired_at = |now| CliError::from(Rejection::Expired { expires_at, now });
+        let past = expired_at(TimeMs(1_700_000_001_000));
         assert!(
             past.message.contains("2023-11-14T22:13:20") && !past.message.contains("1700000000"),
             "{}",
             past.message
         );
         assert!(!past.hint.contains("ahead"), "{}", past.hint);
-        let future = CliError::from(Rejection::Expired {
-            expires_at,
-            now: TimeMs(9_000_000_000_000),
-        });
+        let future = expired_at(TimeMs(9_000_000_000_000));
         assert!(future.hint.contains("dated in the future"), "{}", future.hint);
         let far = rejection_text(&Rejection::ExpiryTooFar {
             expires_at,

@@ -62,9 +62,7 @@ impl Output {
         for note in findings.notes() {
             self.note(format_args!("note: {note}"));
         }
-        for warning in findings.warnings() {
-            self.note(format_args!("warning: {warning}"));
-        }
+        self.warn_all(findings.warnings());
     }
 
     /// Whether to draw progress bars: the format is text and standard error is a terminal.
@@ -121,6 +119,15 @@ impl Output {
             // A failure to write a note must not stop the command.
             let _ = writeln!(io::stderr().lock(), "{note}");
         }
+    }
+
+    /// Writes a note that starts with `warning:`.
+    pub(crate) fn warn(self, warning: impl Display) {
+        self.note(format_args!("warning: {warning}"));
+    }
+
+    pub(crate) fn warn_all(self, warnings: impl IntoIterator<Item: Display>) {
+        warnings.into_iter().for_each(|warning| self.warn(warning));
     }
 
     /// The exit code for a usage error that has already been printed.

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_client::protocol::{Consistency, ResponseBody};
-use quipu_client::{Client, ClientSettings, Endpoint, KnownNetwork, Reader, SeedNode};
+use quipu_client::{Client, ClientSettings, KnownNetwork, Reader, SeedNode};
 use quipu_crypto::id::Height;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::block::Block;
@@ -24,7 +24,7 @@ use tokio::runtime::Runtime;
 
 use self::keys::{SharedKey, connect_key, load_signer};
 use crate::args::{GlobalArgs, IdentityArgs};
-use crate::error::CliError;
+use crate::error::{CliError, PROTOCOL_HINT};
 
 /// The genesis in a network's directory.
 pub(crate) const GENESIS_FILE: &str = "genesis.toml";
@@ -38,6 +38,13 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const SUBMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default timeout of each transaction in a bulk submission.
 pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl GlobalArgs {
+    /// The timeout of a read: that of `--timeout`, or the default.
+    pub(crate) fn read_timeout(&self) -> Duration {
+        self.timeout.unwrap_or(READ_TIMEOUT)
+    }
+}
 
 /// A client for one network, with its genesis and the user's key.
 #[derive(Clone)]
@@ -271,11 +278,6 @@ fn cache_dir() -> Option<PathBuf> {
     Some(cache?.join("quipu/networks"))
 }
 
-/// The client endpoints of the nodes in `membership`.
-pub(crate) fn endpoints(membership: &Membership) -> Vec<Endpoint> {
-    membership.nodes.iter().map(Endpoint::from).collect()
-}
-
 /// Creates the Tokio runtime for network I/O.
 pub(crate) fn runtime() -> Result<Runtime, CliError> {
     quipu_client::transport::runtime()
@@ -302,6 +304,5 @@ fn block_on_dyn(work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), CliError>
 pub(crate) fn unexpected_response(response: &ResponseBody) -> CliError {
     let mut text = format!("{response:?}");
     text.truncate(text.char_indices().nth(120).map_or(text.len(), |(index, _)| index));
-    CliError::general("protocol", format!("the node sent an unexpected response: {text}"))
-        .hint("the node uses a different protocol version; use the quipu binary from the node's release")
+    CliError::general("protocol", format!("the node sent an unexpected response: {text}")).hint(PROTOCOL_HINT)
 }

@@ -17,7 +17,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::rpc::shard_set::ShardSet;
 use crate::rpc::shards::Rings;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scope {
@@ -103,9 +103,9 @@ pub(super) fn resolve(global: &mut GlobalArgs, mut matches: &ArgMatches, output:
     }
     if scope == Scope::Settings && !output.is_json() {
         let session = Session::open(global, &identity)?;
-        let shards = session.run(ShardSet::read(&session, &[], global.timeout.unwrap_or(READ_TIMEOUT)))?;
+        let shards = session.run(ShardSet::read(&session, &[], global.read_timeout()))?;
         for text in shards.iter().flat_map(agreement::warnings) {
-            output.note(format_args!("warning: {text}"));
+            output.warn(text);
         }
     }
     Ok(())
@@ -130,7 +130,7 @@ fn uses_only_sharded(
     let Some(used) = used.filter(|_| option(matches, "offline") != Some(true)) else {
         return Ok(false);
     };
-    let (session, timeout) = (Session::open(global, identity)?, global.timeout.unwrap_or(READ_TIMEOUT));
+    let (session, timeout) = (Session::open(global, identity)?, global.read_timeout());
     let sharded = session
         .run(Rings::read(&session.ledger(global, timeout), timeout))?
         .namespaces();

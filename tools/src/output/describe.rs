@@ -77,11 +77,6 @@ pub(crate) const fn failed_operation(outcome: Outcome) -> Option<u32> {
     }
 }
 
-/// Why a transaction with these operations failed, followed by the operation that failed if there is one.
-pub(crate) fn reason(reason: Reason, operations: &[Operation]) -> String {
-    reason.to_string() + &suffix(failed_operation(Outcome::Failed(reason)), operations)
-}
-
 /// Why a transaction failed, as far as the chain records it. It records a policy's refusal like a missing grant or an
 /// unmet condition.
 pub(crate) fn possible_causes(reason: Reason, operations: &[Operation]) -> String {
@@ -101,7 +96,7 @@ pub(crate) fn possible_causes(reason: Reason, operations: &[Operation]) -> Strin
     }
 }
 
-/// Like [`reason`], for a transaction that a node rejected.
+/// Why a node rejected a transaction with these operations, followed by the operation at fault if there is one.
 pub(crate) fn rejection(rejection: &Rejection, operations: &[Operation]) -> String {
     let index = match rejection {
         Rejection::NotPermitted { operation, .. } => Some(*operation),

@@ -20,16 +20,7 @@ pub(crate) type LedgerNames<'n> = &'n dyn Fn(NetworkId) -> String;
 
 /// The id, home and deadline of an intent, and each leg with its ledger, signer and operations. There is no line break
 /// at either end.
-pub(crate) fn intent_lines(intent: &Intent, name: LedgerNames<'_>) -> String {
-    decided_lines(intent, None, name)
-}
-
-/// The JSON form of an intent.
-pub(crate) fn intent_json(intent: &Intent) -> Value {
-    decided_json(intent, None)
-}
-
-fn decided_lines(intent: &Intent, decision: Option<Decision>, name: LedgerNames<'_>) -> String {
+pub(crate) fn intent_lines(intent: &Intent, decision: Option<Decision>, name: LedgerNames<'_>) -> String {
     let (id, home, deadline) = (intent.id(), name(intent.home), time_text(intent.deadline));
     let mut text = format!("intent        {id}\nhome          {home}\ndeadline      {deadline}");
     for (number, leg) in (1_u32..).zip(&intent.legs) {
@@ -50,7 +41,8 @@ fn decided_lines(intent: &Intent, decision: Option<Decision>, name: LedgerNames<
     text
 }
 
-fn decided_json(intent: &Intent, decision: Option<Decision>) -> Value {
+/// The JSON form of an intent.
+pub(crate) fn intent_json(intent: &Intent, decision: Option<Decision>) -> Value {
     let leg = |leg: &Leg| {
         let json = json!({
             "network": leg.network.to_string(),
@@ -131,15 +123,13 @@ pub(crate) fn step_lines(step: &Step, outcome: Option<Outcome>, name: LedgerName
         Some(Outcome::Failed(_)) => "FAILED step",
         _ => "step",
     };
-    let (mut text, decision) = (
-        format!("\n{label:<13} {}", step_words(step, name)),
-        decision_of(step, outcome),
-    );
+    let decision = decision_of(step, outcome);
+    let mut text = format!("\n{label:<13} {}", step_words(step, name));
     if let Some(decision) = decision {
         text += &format!("\ndecision      {}", decision.name());
     }
     if let Some(intent) = step.intent() {
-        text += &format!("\n{}", decided_lines(intent, decision, name));
+        text += &format!("\n{}", intent_lines(intent, decision, name));
     }
     text
 }
@@ -150,7 +140,7 @@ pub(crate) fn add_step(object: Value, operations: &[Operation], outcome: Option<
         return object;
     };
     let decision = decision_of(&step, outcome);
-    let intent = step.intent().map(|intent| decided_json(intent, decision));
+    let intent = step.intent().map(|intent| intent_json(intent, decision));
     let fields = [
         ("step", json!(step.name())),
         ("intent", intent.into()),

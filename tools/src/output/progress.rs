@@ -11,26 +11,20 @@ impl Progress {
     /// Creates a bar for `total` steps, labelled `label`.
     pub(crate) fn new(output: Output, label: &'static str, total: u64) -> Self {
         let template = "{msg:>12} [{bar:32}] {human_pos}/{human_len} {per_sec} {eta}";
-        Self::with(
-            output,
-            label,
-            // A bar of length zero would be drawn as complete.
-            ProgressBar::with_draw_target(Some(total.max(1)), ProgressDrawTarget::hidden()),
-            template,
-        )
+        // A bar of length zero would be drawn as complete.
+        Self::with(output, label, Some(total.max(1)), template)
     }
 
     /// Creates a spinner for work of unknown length.
     pub(crate) fn spinner(output: Output, label: &'static str) -> Self {
-        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
-        Self::with(output, label, bar, "{msg:>12} {spinner} {elapsed}")
+        Self::with(output, label, None, "{msg:>12} {spinner} {elapsed}")
     }
 
-    fn with(output: Output, label: &'static str, bar: ProgressBar, template: &str) -> Self {
+    fn with(output: Output, label: &'static str, total: Option<u64>, template: &str) -> Self {
         if !output.is_interactive() {
             return Self(None);
         }
-        bar.set_draw_target(ProgressDrawTarget::stderr_with_hz(10));
+        let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr_with_hz(10));
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }

@@ -37,8 +37,8 @@ pub(crate) async fn if_ahead(session: &Session, output: Output) -> Option<TimeMs
 pub(crate) fn warn_if_far_ahead(time: TimeMs, output: Output) {
     let ahead_ms = time.since(clock::wall());
     if ahead_ms > CHAIN_AHEAD_WARNING_MS {
-        output.note(format_args!(
-            "warning: the chain's time is {}, {} s ahead of this machine's clock; the expiry counts from there",
+        output.warn(format_args!(
+            "the chain's time is {}, {} s ahead of this machine's clock; the expiry counts from there",
             time_text(time),
             ahead_ms / 1_000
         ));

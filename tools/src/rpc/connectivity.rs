@@ -225,7 +225,33 @@ fn group<K: PartialEq, V>(pairs: impl Iterator<Item = (K, V)>) -> Vec<(K, Vec<V>
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use quipu_crypto::id::{Height, Term};
+
     use super::*;
+
+    /// The status of a sound node in term 3, whose leader is in slot 2.
+    pub(crate) fn node_status(slot: u32, role: &str, executed: u64) -> NodeStatus {
+        let mut status = NodeStatus {
+            network: Default::default(),
+            slot: Slot(slot),
+            name: format!("node{slot}"),
+            role: role.to_owned(),
+            term: Term(3),
+            leader: Some(Slot(2)),
+            tip: Default::default(),
+            commit: Height(executed),
+            executed: Default::default(),
+            waiting: 5,
+            version: String::new(),
+            disk: Default::default(),
+            clock: Default::default(),
+            certified: Height(executed.saturating_sub(1)),
+            arriving: None,
+            accused: Vec::new(),
+        };
+        status.executed.height = Height(executed);
+        status
+    }
 
     fn from_entries(entries: &[Option<NodeLinks>]) -> Connectivity {
         let table: LinkTable = entries.iter().flatten().collect();

@@ -29,7 +29,7 @@ pub(crate) async fn read_governance(
     match client.governance(timeout).await {
         Err(ReadError::Client(ClientError::Protocol { .. })) => {
             let initial = Governance::genesis(&current.membership);
-            Ok(ChainGovernance::new(&initial, 0, current.block.header().height))
+            Ok(ChainGovernance::new(&initial, 0, current.height()))
         }
         read => Ok(read?),
     }

@@ -43,6 +43,11 @@ impl FetchedMembership {
         Ok(Self { block, membership })
     }
 
+    /// The height of the block that contains the membership.
+    pub(crate) fn height(&self) -> Height {
+        self.block.header().height
+    }
+
     /// Reads the active membership from any node.
     pub(crate) async fn read(client: &Client, timeout: Duration) -> Result<Self, CliError> {
         Self::from_block(client.reader(timeout).membership_block().await?)

@@ -10,7 +10,7 @@ use quipu_ledger::block::Block;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::session::keys::{SharedKey, load_signer};
-use crate::session::{READ_TIMEOUT, known_network, missing_key_error};
+use crate::session::{known_network, missing_key_error};
 
 /// The key, request timeout and seed nodes used to query running nodes.
 pub(crate) struct RemoteAccess {
@@ -31,7 +31,7 @@ impl RemoteAccess {
         Ok(Self {
             key: load_signer(global, global.connect_key.as_deref().unwrap_or(&key))?,
             contacts: global.contacts(),
-            timeout: global.timeout.unwrap_or(READ_TIMEOUT),
+            timeout: global.read_timeout(),
         })
     }
 

@@ -31,13 +31,8 @@ pub(crate) fn read_membership(dir: &Path, genesis: &Genesis) -> Result<FetchedMe
 
 /// The subdirectories of `dir` that belong to a node, in order, with their public files.
 pub(crate) fn node_dirs(dir: &Path) -> Vec<(PathBuf, NodeFile)> {
-    let mut dirs = Vec::from_iter(
-        fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path()),
-    );
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut dirs = Vec::from_iter(entries.map(|entry| entry.path()));
     dirs.retain(|dir| dir.join(CONFIG_FILE).is_file());
     dirs.sort();
     let with_file = |dir: PathBuf| Some((dir.canonicalize().ok()?, NodeFile::read(&dir.join(PUBLIC_FILE)).ok()?));

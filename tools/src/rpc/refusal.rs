@@ -51,11 +51,9 @@ pub(crate) fn cause_text(detail: Detail, rule: Option<&RuleRefusal>) -> String {
 /// Whether the ledger already holds exactly what `operations` write, so that their refusal with `already_written` or
 /// `id_used` only prevented a repetition.
 pub(crate) async fn is_repeat(client: &Client, operations: &[Operation], timeout: Duration) -> Result<bool, CliError> {
+    let reader = client.reader(timeout);
     for operation in operations.iter().filter(|operation| operation.writes()) {
-        let stored = client
-            .reader(timeout)
-            .get(operation.namespace(), operation.key())
-            .await?;
+        let stored = reader.get(operation.namespace(), operation.key()).await?;
         let is_stored = match operation {
             Operation::Put { value, .. } => stored.is_some_and(|entry| entry.value == *value),
             _ => stored.is_none(),
@@ -75,10 +73,7 @@ pub(crate) fn reason_text(
     operations: &[Operation],
 ) -> String {
     let index = describe::failed_operation(Outcome::Failed(reason));
-    match detail {
-        Some(detail) => cause_text(detail, rule) + &describe::suffix(index, operations),
-        None => describe::reason(reason, operations),
-    }
+    detail.map_or_else(|| reason.to_string(), |detail| cause_text(detail, rule)) + &describe::suffix(index, operations)
 }
 
 /// Fails with exit code 6 if the transaction was executed but failed. `detail` comes from [`read_detail`].

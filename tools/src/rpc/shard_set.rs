@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quipu_client::linked::{Ledger, LinkedError};
+use quipu_client::linked::LinkedError;
 use quipu_client::protocol::{ChainGovernance, Consistency, Entry};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::link::Contact;
@@ -52,20 +52,11 @@ pub(crate) struct ShardSet {
     pub(crate) rings: BTreeMap<Namespace, Ring>,
 }
 
-fn ledger_of(session: &Session, timeout: Duration) -> Ledger {
-    Ledger::new_with(
-        session.genesis.clone(),
-        session.client.clone(),
-        session.key.clone(),
-        timeout,
-    )
-}
-
 impl Shard {
     /// `None` if the ledger has no sharded namespace.
     async fn read(session: &Session, name: String, timeout: Duration) -> Result<Option<Self>, CliError> {
         let session = session.clone();
-        let ledger = ledger_of(&session, timeout);
+        let ledger = session.unnamed_ledger(timeout);
         let mut parts = BTreeMap::new();
         for (namespace, ring) in Rings::read_with(&ledger, Consistency::Linearizable, timeout).await?.0 {
             let record = ledger.shard_record(&namespace).await?;
@@ -95,7 +86,7 @@ impl Shard {
 impl ShardSet {
     /// Whether a node of the session's ledger responds, and has a sharded namespace.
     pub(crate) async fn is_shard(session: &Session, timeout: Duration) -> bool {
-        Rings::read(&ledger_of(session, timeout), timeout)
+        Rings::read(&session.unnamed_ledger(timeout), timeout)
             .await
             .is_ok_and(|rings| !rings.0.is_empty())
     }
@@ -138,10 +129,7 @@ impl ShardSet {
     /// Reads the removed shards that are not in the set but are still linked. They may have been shut down.
     pub(crate) async fn read_former(&self, keys: &[SharedKey]) -> Vec<Result<Shard, MissingShard>> {
         let is_former = |network: &NetworkId| self.rings.values().any(|ring| ring.former.contains(network));
-        let linked = self
-            .responding()
-            .flat_map(|shard| &shard.contacts)
-            .map(|(network, _)| *network);
+        let linked = self.contacts().map(|(network, _)| *network);
         let former = BTreeSet::from_iter(linked.filter(|network| is_former(network) && self.find(*network).is_none()));
         join_all(
             former
@@ -154,6 +142,11 @@ impl ShardSet {
     /// The shards that have responded, starting with the given one.
     pub(crate) fn responding(&self) -> impl Iterator<Item = &Shard> + Clone {
         [&self.given].into_iter().chain(&self.others)
+    }
+
+    /// The links of the shards that have responded.
+    fn contacts(&self) -> impl Iterator<Item = &(NetworkId, Contact)> {
+        self.responding().flat_map(|shard| &shard.contacts)
     }
 
     pub(crate) fn find(&self, network: NetworkId) -> Option<Result<&Shard, CliError>> {
@@ -202,19 +195,14 @@ impl ShardSet {
         keys: &[SharedKey],
         timeout: Duration,
     ) -> Result<Shard, MissingShard> {
-        let mut contacts = self.responding().flat_map(|shard| &shard.contacts);
-        let contact = contacts
-            .find(|(linked, _)| *linked == network)
-            .map(|(_, contact)| contact);
+        let contact = self
+            .contacts()
+            .find_map(|(linked, contact)| (*linked == network).then_some(contact));
         let name = contact.map_or_else(|| network.to_string(), |contact| contact.name.to_string());
         let read = async |key| {
             let contact = contact.ok_or(LinkedError::UnknownLedger(network))?;
-            let shard = Shard::read(
-                &self.given.session.linked(network, contact, key)?,
-                name.clone(),
-                timeout,
-            )
-            .await?;
+            let session = self.given.session.linked(network, contact, key)?;
+            let shard = Shard::read(&session, name.clone(), timeout).await?;
             // The ledger itself must confirm it, or a dishonest node could direct a change to an unrelated network.
             let is_known = |listed| self.responding().any(|known| known.network() == listed);
             let is_fellow = |shard: &Shard| shard.parts.values().any(|(ring, _)| ring.all_ledgers().any(is_known));

@@ -196,7 +196,7 @@ impl Rings {
                 (_, Ok(found @ (_, Lookup::Possible { .. }))) => possible = Some(found),
                 (_, Ok(_)) => {}
                 (network, Err(error)) if expires_at.is_some() || is_current(network) => failure = Some(error),
-                (_, Err(error)) => output.note(format_args!("warning: a removed shard was not searched: {error}")),
+                (_, Err(error)) => output.warn(format_args!("a removed shard was not searched: {error}")),
             }
         }
         failure.map_or(Ok(possible), |error| Err(error.into()))

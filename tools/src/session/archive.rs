@@ -61,9 +61,7 @@ impl<'a> ArchiveAccess<'a> {
                 let Damage {
                     peer, segment, reason, ..
                 } = damage;
-                output.note(format_args!(
-                    "warning: peer {peer} has a damaged copy of {segment}: {reason}"
-                ));
+                output.warn(format_args!("peer {peer} has a damaged copy of {segment}: {reason}"));
             }
         };
         Ok(Arc::new(self.ring.connect(peers, warn)?))

@@ -149,9 +149,14 @@ impl GlobalArgs {
 impl Session {
     /// The session's network as one ledger among several. It shares the session's connections.
     pub(crate) fn ledger(&self, global: &GlobalArgs, timeout: Duration) -> Ledger {
-        let mut ledger = Ledger::new_with(self.genesis.clone(), self.client.clone(), self.key.clone(), timeout);
+        let mut ledger = self.unnamed_ledger(timeout);
         ledger.name = ledger_name(global.network.as_deref(), &self.genesis);
         ledger
+    }
+
+    /// Like [`Self::ledger`], for reads whose output does not name a development network after its directory.
+    pub(crate) fn unnamed_ledger(&self, timeout: Duration) -> Ledger {
+        Ledger::new_with(self.genesis.clone(), self.client.clone(), self.key.clone(), timeout)
     }
 
     /// The session's network, and the ledgers that its links lead to.
@@ -206,13 +211,7 @@ pub(crate) async fn find_ledger(ledgers: &Ledgers, name: &str) -> Result<Ledger,
     if let Ok(network) = name.parse() {
         return Ok(ledgers.get(NetworkId(network)).await?);
     }
-    let named = || {
-        ledgers
-            .known()
-            .into_iter()
-            .filter(|ledger| ledger.name == name)
-            .collect::<Vec<_>>()
-    };
+    let named = || Vec::from_iter(ledgers.known().into_iter().filter(|ledger| ledger.name == name));
     if named().is_empty() {
         ledgers.add_linked(ledgers.first()).await?;
     }
@@ -262,25 +261,15 @@ impl From<LinkedError> for CliError {
                 "stranger",
                 "pass the key of one of its members with --ledger-key NAME=FILE, or its directory with --ledger",
             ),
-            LinkedError::Read(_, cause) | LinkedError::Write(_, WriteError::Request(cause)) => Self {
-                message,
-                ..match cause {
-                    ReadError::Client(cause) => cause.into(),
-                    ReadError::Unavailable(cause) => cause.into(),
-                    _ => Self::general("protocol", ""),
-                }
+            LinkedError::Read(_, cause) | LinkedError::Write(_, WriteError::Request(cause)) => match cause {
+                ReadError::Client(_) | ReadError::Unavailable(_) => Self::from(cause).with_message(message),
+                _ => Self::general("protocol", message),
             },
-            LinkedError::Write(_, WriteError::Rejected(rejection)) => Self {
-                message,
-                ..rejection.into()
-            },
+            LinkedError::Write(_, WriteError::Rejected(rejection)) => Self::from(rejection).with_message(message),
             LinkedError::Write(_, WriteError::Failed { reason, .. } | WriteError::RuleFailed { reason, .. }) => {
                 with(ExitKind::Rejected, reason.code(), "")
             }
-            LinkedError::Write(_, WriteError::Signer(cause)) => Self {
-                message,
-                ..cause.into()
-            },
+            LinkedError::Write(_, WriteError::Signer(cause)) => Self::from(cause).with_message(message),
             LinkedError::Write(_, WriteError::Unsigned(_)) | LinkedError::TooLarge => Self::usage(message),
             LinkedError::Intent(_) => Self::usage(message)
                 .hint("split the transaction, or give its keys a common {tag} to keep them on one shard"),
@@ -299,10 +288,9 @@ impl From<LinkedError> for CliError {
             ),
             LinkedError::RingsDiffer(..) => Self::refused(Detail::NotPlanned, message)
                 .hint("repeat `quipu shard add` or `quipu shard remove` with the administrators of every shard"),
-            LinkedError::Rules(_, cause) | LinkedError::Write(_, WriteError::Rules(cause)) => Self {
-                message,
-                ..cause.into()
-            },
+            LinkedError::Rules(_, cause) | LinkedError::Write(_, WriteError::Rules(cause)) => {
+                Self::from(cause).with_message(message)
+            }
             LinkedError::RulesDiffer(..) => with(
                 ExitKind::Rejected,
                 "rules_differ",

@@ -12,14 +12,14 @@ use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::data::tx::send::SendArgs;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{bytes_json, read_bytes, read_namespace};
 use crate::rpc::claims::{owners_of, parse_owner};
 use crate::rpc::locks::LockHolder;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 const NO_OWNER_HINT: &str = "a key gets its owner with its first `quipu tx put`";
 
@@ -85,10 +85,7 @@ impl OwnedKey {
     /// Reads the key's owner and the current membership. Fails if the namespace is not an owned one.
     async fn read(&self, session: &Session, at: Option<Height>) -> Result<(Option<Owner>, Membership), CliError> {
         let (client, namespace) = (&session.client, &self.namespace);
-        let (key, timeout) = (
-            read_bytes(&self.key, self.hex)?,
-            session.timeout.unwrap_or(READ_TIMEOUT),
-        );
+        let (key, timeout) = (read_bytes(&self.key, self.hex)?, session.read_timeout());
         if client.policy(namespace, timeout).await? != Some(Policy::Owned) {
             let text = format!("namespace '{namespace}' does not have the policy `owned`, so its keys have no owners");
             return Err(
@@ -98,8 +95,7 @@ impl OwnedKey {
         let owner = match client.owner(namespace, &key, at, timeout).await {
             // The node has not executed that block.
             Err(ReadError::Unavailable(Unavailable::Invalid(problem))) if at.is_some() => {
-                return Err(CliError::new(ExitKind::NotFound, "not_found", problem)
-                    .hint("`quipu block show` shows the last executed height"));
+                return Err(CliError::not_found(problem).hint("`quipu block show` shows the last executed height"));
             }
             owner => owner?,
         };
@@ -124,7 +120,7 @@ impl Show {
             let Ok(owners) = owners_of(&self.target.namespace) else {
                 return Ok(LockHolder::default());
             };
-            let (record, timeout) = (StateKey::new(&owners, &key), session.timeout.unwrap_or(READ_TIMEOUT));
+            let (record, timeout) = (StateKey::new(&owners, &key), session.read_timeout());
             Ok(LockHolder::read(&session.client, &record, (self.at, Consistency::Linearizable), timeout).await)
         };
         let ((owner, membership), holder) =
@@ -133,7 +129,7 @@ impl Show {
         let Some(owner) = owner else {
             let at = self.at.map(|height| format!(" at height {height}")).unwrap_or_default();
             let text = self.target.no_owner_text() + &at;
-            return Err(CliError::new(ExitKind::NotFound, "not_found", text).hint(NO_OWNER_HINT));
+            return Err(CliError::not_found(text).hint(NO_OWNER_HINT));
         };
         let (text, is_listed) = (owner.to_text(&membership), owner.is_listed_in(&membership));
         let kind = match owner {

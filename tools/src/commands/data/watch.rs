@@ -71,7 +71,7 @@ impl Watch {
         while end.is_none_or(|end| next < end) {
             let last = last_height().await?;
             if !is_current && !has_warned {
-                output.note("warning: no node confirms that it has the newest block; see `quipu network status`");
+                output.warn("no node confirms that it has the newest block; see `quipu network status`");
             }
             has_warned = !is_current;
             if last < next && self.once {

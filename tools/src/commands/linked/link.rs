@@ -209,12 +209,8 @@ async fn is_needed_by_shards(own: &Ledger, other: NetworkId) -> Result<bool, Cli
 }
 
 async fn count_in_doubt(ledger: &Ledger, home: NetworkId) -> Result<usize, CliError> {
-    Ok(ledger
-        .open_intents()
-        .await?
-        .iter()
-        .filter(|(signed, _)| signed.intent.home == home)
-        .count())
+    let open = ledger.open_intents().await?;
+    Ok(open.iter().filter(|(signed, _)| signed.intent.home == home).count())
 }
 
 async fn list(own: &Ledger, output: Output) -> Result<(), CliError> {

@@ -197,12 +197,8 @@ impl RingArgs {
         } else {
             ledgers.clone()
         };
-        move_buckets(
-            &Shards::new(ledgers, self.target.namespace.clone(), ring.clone()),
-            global,
-            output,
-        )
-        .await
+        let shards = Shards::new(ledgers, self.target.namespace.clone(), ring.clone());
+        move_buckets(&shards, global, output).await
     }
 }
 
@@ -213,32 +209,22 @@ async fn compare_shards(routed: &Shards, global: &GlobalArgs, output: Output) ->
         return Ok(Vec::new());
     };
     let (namespace, ring) = (routed.namespace(), routed.ring());
-    for shard in shards
-        .responding()
-        .filter(|shard| ring.ledgers.contains(&shard.network()))
-    {
-        if shard
-            .parts
-            .get(namespace)
-            .is_some_and(|(_, record)| record.serving.is_empty() && record.received.is_empty())
-        {
+    for shard in shards.responding() {
+        let record = shard.parts.get(namespace).map(|(_, record)| record);
+        let has_no_buckets = record.is_some_and(|record| record.serving.is_empty() && record.received.is_empty());
+        if has_no_buckets && ring.ledgers.contains(&shard.network()) {
             agreement::refuse_revoked(&shards, shard, routed.ledgers().first().timeout).await?;
         }
     }
     let mut warnings = agreement::warnings(&shards);
-    warnings.extend(
-        agreement::engines(&shards)
-            .await
-            .iter()
-            .map(|line| format!("the shards differ in {line}")),
-    );
+    for line in agreement::engines(&shards).await {
+        warnings.push(format!("the shards differ in {line}"));
+    }
     let others = shards.rings.iter().filter(|(_, other)| other.ledgers != ring.ledgers);
     warnings.extend(
         others.map(|(name, _)| format!("namespace '{name}' has other shards; this command covers only '{namespace}'")),
     );
-    for text in &warnings {
-        output.note(format_args!("warning: {text}"));
-    }
+    output.warn_all(&warnings);
     Ok(warnings)
 }
 

@@ -27,7 +27,7 @@ use crate::commands::audit::witness::{FORK_HINT, OTHER_POLICY_HINT, read_policy,
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::to_json;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -77,7 +77,7 @@ impl Feed {
             return Err(CliError::usage("no witness in the policy has an address")
                 .hint("add `address = \"HOST:PORT\"` to each"));
         }
-        let (gauges, timeout) = (Arc::new(gauges), global.timeout.unwrap_or(READ_TIMEOUT));
+        let (gauges, timeout) = (Arc::new(gauges), global.read_timeout());
         let feed_all = async {
             let scraped = Arc::clone(&gauges);
             let _server = serve_metrics(self.metrics, move || metrics::render(&scraped))?;
@@ -116,7 +116,7 @@ impl Feed {
         loop {
             match self.find_node(session, timeout).await {
                 Err(error) if error.exit == ExitKind::Unavailable && !self.once => {
-                    output.note(format_args!("warning: {}; trying again", error.message));
+                    output.warn(format_args!("{}; trying again", error.message));
                     tokio::time::sleep(ROUND_INTERVAL).await;
                 }
                 result => return result,
@@ -204,10 +204,7 @@ impl Feed {
                 )?;
             }
             if self.once {
-                return Ok(failure.map(|it| CliError {
-                    message: format!("{witness}: {}", it.message),
-                    ..it
-                }));
+                return Ok(failure.map(|it| it.context(witness)));
             }
         }
     }

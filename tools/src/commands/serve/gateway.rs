@@ -25,7 +25,7 @@ use crate::output::Output;
 use crate::output::format::{read_duration, to_json};
 use crate::session::keys::{connect_key, load_signer};
 use crate::session::ledgers::DEVELOPMENT_NAME;
-use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, genesis_of};
+use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, SUBMIT_TIMEOUT, Session, genesis_of};
 
 #[derive(Args, Debug)]
 #[command(subcommand_negates_reqs = true)]
@@ -177,7 +177,7 @@ fn connector(global: &GlobalArgs, genesis: Genesis) -> Result<Connect, CliError>
         let ledgers = session
             .signing_with(key)
             .ledgers(&global, global.timeout.unwrap_or(SUBMIT_TIMEOUT));
-        let read_timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let read_timeout = global.read_timeout();
         Ok(Box::new(MemberPlanner::new(ledgers, read_timeout)))
     };
     let text = |error: CliError| match error.hint.as_str() {

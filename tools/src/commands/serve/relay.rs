@@ -121,7 +121,7 @@ fn warn(pass: &RelayPass, previous: &BTreeSet<String>, output: Output) -> BTreeS
         .chain(&pass.link_errors);
     let messages = BTreeSet::from_iter(errors.map(ToString::to_string));
     for message in messages.difference(previous) {
-        output.note(format_args!("warning: {message}"));
+        output.warn(message);
     }
     messages
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::mpsc;
 
 use clap::Args;
 use quipu_archive::{ArchiveError, Location};
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::table::table;
+use crate::output::table::{or_dash, table};
 use crate::session::archive::RingAccess;
 use crate::session::genesis_of;
 
@@ -61,14 +61,8 @@ impl Status {
             global,
             output,
         };
-        let found = Arc::new(Mutex::new(Vec::new()));
-        let collected = Arc::clone(&found);
-        let collect = move |damage: &Damage| {
-            collected
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .push(damage.clone());
-        };
+        let (sender, found) = mpsc::channel();
+        let collect = move |damage: &Damage| drop(sender.send(damage.clone()));
         let ring = access
             .connect(peers, collect)?
             .status()
@@ -76,7 +70,7 @@ impl Status {
                 place: place.clone(),
                 error,
             })?;
-        let found = found.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let found = found.try_iter().collect();
         let report = Report { place, ring, found };
         output.data(&report.json(), report.text())?;
         report.ring.missing().first().map_or(Ok(()), |missing| {
@@ -94,13 +88,8 @@ impl Status {
 fn development_place(global: &GlobalArgs) -> Result<String, CliError> {
     let configured = || {
         let first = genesis_of(global).ok()?.membership().nodes.first()?.name.clone();
-        Some(
-            config::read_all(&global.network.as_ref()?.join(first))
-                .ok()?
-                .1
-                .archive?
-                .place,
-        )
+        let (_, extra) = config::read_all(&global.network.as_ref()?.join(first)).ok()?;
+        Some(extra.archive?.place)
     };
     configured().ok_or_else(|| {
         CliError::usage("no ring was given")
@@ -172,7 +161,7 @@ impl Report {
         peers.add_rows(self.ring.peers.iter().map(|peer| {
             [
                 peer.contact.to_string(),
-                peer.member.clone().unwrap_or_else(|| "-".to_owned()),
+                or_dash(peer.member.as_ref()),
                 peer.contact.index().to_string(),
                 peer.organisation.clone(),
                 self.state(peer).to_owned(),

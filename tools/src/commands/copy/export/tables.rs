@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::args::GlobalArgs;
 use crate::commands::audit::sharded_source::shard_line;
 use crate::commands::audit::source::{ChainSource, SourceArgs};
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::progress::Progress;
 
@@ -25,11 +25,11 @@ pub(super) fn require_local(dir: &Path) -> Result<(), CliError> {
 /// Adds the blocks of `source` that the tables in `dir` lack.
 pub(super) fn export(source: &ChainSource, dir: &Path, output: Output) -> Result<(), CliError> {
     let (json, text) = describe(update(source, dir, output)?, source, dir);
-    output.done(
-        &json,
-        text,
-        format_args!("the tables in {} were updated", dir.display()),
-    )
+    report(&json, &text, dir, output)
+}
+
+fn report(json: &Value, text: &str, dir: &Path, output: Output) -> Result<(), CliError> {
+    output.done(json, text, format_args!("the tables in {} were updated", dir.display()))
 }
 
 /// Exports each shard of a development network to the subdirectory of `dir` that is named like its own.
@@ -73,11 +73,7 @@ pub(super) fn export_shards(
         texts.push(text);
     }
     let json = json!({"directory": dir.display().to_string(), "shards": objects});
-    output.done(
-        &json,
-        texts.join("\n\n"),
-        format_args!("the tables in {} were updated", dir.display()),
-    )
+    report(&json, &texts.join("\n\n"), dir, output)
 }
 
 fn update(source: &ChainSource, dir: &Path, output: Output) -> Result<TablesSummary, CliError> {
@@ -161,36 +157,26 @@ fn describe(summary: TablesSummary, source: &ChainSource, dir: &Path) -> (Value,
 
 impl From<TablesError> for CliError {
     fn from(error: TablesError) -> Self {
-        let (exit, code, hint) = match &error {
-            TablesError::Io { path, source } => return Self::file(path, "write", source),
+        match &error {
+            TablesError::Io { path, source } => Self::file(path, "write", source),
             TablesError::NewerFormat(_)
             | TablesError::Block {
                 source: ContextError::UpgradeNeeded(_),
                 ..
-            } => return Self::upgrade_needed(error),
-            TablesError::InUse(_) => return Self::general("in_use", error).hint("wait until it has finished"),
-            TablesError::Unrelated(_) => {
-                return Self::general("not_tables", error)
-                    .hint("give --out a new or empty directory, or tables whose folders have no other files");
-            }
+            } => Self::upgrade_needed(error),
+            TablesError::InUse(_) => Self::general("in_use", error).hint("wait until it has finished"),
+            TablesError::Unrelated(_) => Self::general("not_tables", error)
+                .hint("give --out a new or empty directory, or tables whose folders have no other files"),
             TablesError::OtherNetwork { .. } => {
-                return Self::general("other_network", error).hint("use a separate directory for each network");
+                Self::general("other_network", error).hint("use a separate directory for each network")
             }
             TablesError::Missing { .. } => {
-                return Self::general("file_missing", error).hint("run the export with a source that is up to date");
+                Self::general("file_missing", error).hint("run the export with a source that is up to date")
             }
-            TablesError::OtherChain(_) => (
-                ExitKind::Verification,
-                "other_chain",
-                "check the source with `quipu verify`; after a forced recovery, export to a new directory",
-            ),
-            TablesError::Damaged(_) => (ExitKind::Verification, "tables_damaged", "export to a new directory"),
-            _ => (
-                ExitKind::Verification,
-                "damaged",
-                "`quipu verify` lists all problems in the source",
-            ),
-        };
-        Self::new(exit, code, error).hint(hint)
+            TablesError::OtherChain(_) => Self::verification("other_chain", error)
+                .hint("check the source with `quipu verify`; after a forced recovery, export to a new directory"),
+            TablesError::Damaged(_) => Self::verification("tables_damaged", error).hint("export to a new directory"),
+            _ => Self::verification("damaged", error).hint("`quipu verify` lists all problems in the source"),
+        }
     }
 }

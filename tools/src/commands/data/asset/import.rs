@@ -31,7 +31,7 @@ use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
 use crate::output::json::with_detail;
 use crate::output::progress::Progress;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// The error message lists at most this many refused rows.
 const MAX_LISTED_REFUSALS: usize = 100;
@@ -101,9 +101,7 @@ impl Import {
                     _ => (&row.prepared.id, &row.prepared.instruction),
                 };
                 let key = StateKey::new(&self.namespace, &codec::encode(id));
-                let proof = session
-                    .client
-                    .proven_record(key, None, global.timeout.unwrap_or(READ_TIMEOUT));
+                let proof = session.client.proven_record(key, None, global.read_timeout());
                 let is_paid = |value: Vec<u8>| value == codec::encode(instruction);
                 certification.require(proof, is_paid).await;
             }

@@ -21,11 +21,11 @@ use crate::output::{Output, describe, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::claims::ClaimArgs;
 use crate::rpc::refusal::{self, LEVEL_4_HINT};
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// Reads the current membership, for instructions of the session's key.
 pub(crate) async fn online_context(session: &Session) -> Result<AssetContext, CliError> {
-    let timeout = session.timeout.unwrap_or(READ_TIMEOUT);
+    let timeout = session.read_timeout();
     Ok(AssetContext::online(&session.client, session.key.public(), timeout).await?)
 }
 
@@ -90,9 +90,7 @@ impl UserPlan {
             let text =
                 executed.certification.text(status_text(status)) + &instructions::lines(sent, Some(status.outcome));
             let (mut json, warnings) = (self.json(status, sent), self.plan.warnings());
-            for warning in &warnings {
-                output.note(format_args!("warning: {warning}"));
-            }
+            output.warn_all(&warnings);
             if !warnings.is_empty() {
                 json = with_fields(json, [("warnings", json!(warnings))]);
             }

@@ -18,7 +18,7 @@ use crate::output::format::with_fields;
 use crate::output::instructions;
 use crate::rpc::block::status_json;
 use crate::rpc::origin::fetch::OriginFetcher;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// Instructions that were made before.
 pub(crate) struct Repeat {
@@ -53,7 +53,7 @@ impl Repeat {
         refused: &TransactionStatus,
         certification: &mut CertificationStatus,
     ) {
-        let (at, timeout) = (Some(refused.version.height), session.timeout.unwrap_or(READ_TIMEOUT));
+        let (at, timeout) = (Some(refused.version.height), session.read_timeout());
         if let Some((status, operations)) = self.original.as_ref().filter(|_| self.has_other_writes) {
             let proof = session.client.receipt(status.id, timeout);
             certification

@@ -38,8 +38,8 @@ impl History {
                 Ok(versions) => parts.push((shards.ledgers().get(network).await?, versions)),
                 Err(error) if network == shards.route(Bucket::of(key)) => return Err(error.into()),
                 Err(error) => {
-                    output.note(format_args!(
-                        "warning: if the key was once on a shard that does not respond, those versions are missing: {error}"
+                    output.warn(format_args!(
+                        "if the key was once on a shard that does not respond, those versions are missing: {error}"
                     ));
                     missing.push(shards.ledgers().name(network));
                 }

@@ -53,7 +53,7 @@ impl PrivateArgs {
         let Some(warning) = self.vault.as_deref().and_then(absence) else {
             return json;
         };
-        output.note(format_args!("warning: {warning}"));
+        output.warn(&warning);
         with_fields(json, [("warnings", to_json([warning]))])
     }
 

@@ -15,10 +15,8 @@ impl From<PrivateError> for CliError {
             PrivateError::Invalid(_) => return Self::usage(error),
             PrivateError::Read(cause) => return cause.into(),
             PrivateError::Write(cause) => {
-                return Self {
-                    message: cause.to_string(),
-                    ..LinkedError::Write(String::new(), cause).into()
-                };
+                let message = cause.to_string();
+                return Self::from(LinkedError::Write(String::new(), cause)).with_message(message);
             }
             PrivateError::Mismatch(_) | PrivateError::Proof(ProofError::Invalid(_)) => ExitKind::Verification,
             PrivateError::NotFound(_)

@@ -19,7 +19,7 @@ use crate::input;
 use crate::output::Output;
 use crate::output::format::to_json;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
+use crate::session::{SUBMIT_TIMEOUT, Session};
 
 const LOST_KEY_WARNING: &str = "this file lacks the previous key, which opens the existing values; if you \
                                 still have that identity file, put its lines at the top of this one";
@@ -65,21 +65,15 @@ impl Init {
             .then(|| Identity::load(file))
             .transpose()?;
         let session = Session::open(global, member)?;
-        let current = session.run(FetchedMembership::read(
-            &session.client,
-            global.timeout.unwrap_or(READ_TIMEOUT),
-        ))?;
+        let current = session.run(FetchedMembership::read(&session.client, global.read_timeout()))?;
         let is_new = current.membership.rights(name).is_none();
         if !is_new && self.writers.is_some() {
-            output.note("warning: the namespace exists, and keeps its writers; see `quipu namespace set-writers`");
+            output.warn("the namespace exists, and keeps its writers; see `quipu namespace set-writers`");
         }
         // With --administrator, this also resumes a request that has reached only some shards.
         if !self.rotate && (is_new || self.asking.names_administrators()) {
             let requested = self.request_namespace(global, output.as_notes());
-            requested.map_err(|error| CliError {
-                message: format!("cannot create the namespace '{name}': {}", error.message),
-                ..error
-            })?;
+            requested.map_err(|error| error.context(format_args!("cannot create the namespace '{name}'")))?;
         }
         let session = session
             .reopen_with(&session.connection_key())?
@@ -94,7 +88,7 @@ impl Init {
             };
             if self.rotate {
                 if let Err(PrivateError::WrongIdentity(_)) = private.check_identity(&identity).await {
-                    output.note(format_args!("warning: {LOST_KEY_WARNING}"));
+                    output.warn(LOST_KEY_WARNING);
                     warnings.push(LOST_KEY_WARNING);
                 } else {
                     output.note(
@@ -140,7 +134,7 @@ impl Init {
 
     /// Requests the rules and then the namespace, so that no record in it is older than the rules.
     fn request_namespace(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (name, timeout) = (&self.args.namespace, global.timeout.unwrap_or(READ_TIMEOUT));
+        let (name, timeout) = (&self.args.namespace, global.read_timeout());
         let writers = read_writers(self.writers.as_deref().unwrap_or("everyone"))?;
         let (asking, goal) = (&self.asking, Goal::Rules(name.clone(), rules(name)));
         asking.request(global, output, Some(&goal), async |membership, context| {

@@ -106,7 +106,7 @@ impl Erase {
             private.erase(&vault, &self.key).await
         })?;
         if erased.deleted == 0 && erased.applied.is_some() {
-            output.note("warning: the vault had no file of this key; check the spelling of the key and of --vault");
+            output.warn("the vault had no file of this key; check the spelling of the key and of --vault");
         }
         let json = to_json(EraseView {
             namespace,

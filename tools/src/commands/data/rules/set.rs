@@ -20,7 +20,6 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::read_namespace;
-use crate::session::READ_TIMEOUT;
 
 const QUOTES: [char; 2] = ['\'', '"'];
 
@@ -63,17 +62,9 @@ impl Set {
                 if !exists(membership) && !context.any_shard(&exists) {
                     return Err(missing_error(name));
                 }
-                let policy = context
-                    .client
-                    .policy(name, global.timeout.unwrap_or(READ_TIMEOUT))
-                    .await?;
-                Ok(file
-                    .rules
-                    .list()
-                    .0
-                    .iter()
-                    .flat_map(|rule| warnings(rule, membership, policy))
-                    .collect())
+                let policy = context.client.policy(name, global.read_timeout()).await?;
+                let rules = file.rules.list().0.iter();
+                Ok(rules.flat_map(|rule| warnings(rule, membership, policy)).collect())
             })
     }
 }

@@ -9,12 +9,12 @@ use serde::Serialize;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::agreement;
 use crate::commands::governance::namespace::missing_error;
-use crate::error::{CliError, ExitKind};
+use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_namespace, to_json};
 use crate::output::rules::to_toml;
 use crate::rpc::shard_set::ShardSet;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 #[derive(Args, Debug)]
 pub(crate) struct Show {
@@ -37,10 +37,7 @@ struct RulesView<'r> {
 
 impl Show {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (session, timeout) = (
-            Session::open(global, &self.identity)?,
-            global.timeout.unwrap_or(READ_TIMEOUT),
-        );
+        let (session, timeout) = (Session::open(global, &self.identity)?, global.read_timeout());
         let (client, name) = (&session.client, &self.namespace);
         let (list, shards) = session.run(async {
             let list = client.rules(name, self.at, timeout).await?;
@@ -49,7 +46,7 @@ impl Show {
             }
             if list.0.is_empty() && client.membership(timeout).await?.rights(name).is_none() {
                 let missing = missing_error(name);
-                return Err(CliError::new(ExitKind::NotFound, "not_found", missing.message).hint(missing.hint));
+                return Err(CliError::not_found(missing.message).hint(missing.hint));
             }
             Ok((list, ShardSet::read(&session, &[], timeout).await?))
         })?;
@@ -61,9 +58,7 @@ impl Show {
         };
         let remark = list.0.is_empty().then(|| format!(" # namespace {name} has no rules"));
         output.data(&to_json(view), to_toml(&list) + &remark.unwrap_or_default())?;
-        for warning in &warnings {
-            output.note(format_args!("warning: {warning}"));
-        }
+        output.warn_all(&warnings);
         Ok(())
     }
 }

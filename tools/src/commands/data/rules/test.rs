@@ -112,9 +112,7 @@ impl Test {
             tests,
         };
         output.data(&to_json(&view), text)?;
-        for warning in &view.warnings {
-            output.note(format_args!("warning: {warning}"));
-        }
+        output.warn_all(&view.warnings);
         if failed > 0 {
             return Err(CliError::general(
                 "tests_failed",

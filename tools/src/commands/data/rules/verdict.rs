@@ -31,7 +31,7 @@ use crate::rpc::block::status_json;
 use crate::rpc::claims::ClaimArgs;
 use crate::rpc::refusal::read_detail;
 use crate::rpc::shards::{Rings, run_with_ledgers, with_shard};
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 #[derive(Args, Debug)]
 pub(crate) struct Try {
@@ -86,7 +86,7 @@ struct ReadView<'r> {
 
 impl Try {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (namespace, timeout) = (&self.namespace, global.timeout.unwrap_or(READ_TIMEOUT));
+        let (namespace, timeout) = (&self.namespace, global.read_timeout());
         let file = self
             .rules
             .as_ref()
@@ -143,10 +143,7 @@ impl Try {
 
 impl Explain {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (session, timeout) = (
-            Session::open(global, &self.identity)?,
-            global.timeout.unwrap_or(READ_TIMEOUT),
-        );
+        let (session, timeout) = (Session::open(global, &self.identity)?, global.read_timeout());
         run_with_ledgers(&session, global, timeout, async |ledgers| {
             let (ledger, explained) = ledgers.explain_rules(TransactionId(self.transaction)).await?;
             let (status, runs) = (explained.status, [(explained.operations, explained.report)]);

@@ -65,25 +65,19 @@ impl End {
                 }
             }
             let authority = Authority::Request(find_request(own, &action).await?.ok_or_else(not_prepared)?);
-            let (step, governance) = (
-                Step::Finish {
-                    intent,
-                    decision,
-                    authority,
-                },
-                own.governance().await?,
-            );
+            let step = Step::Finish {
+                intent,
+                decision,
+                authority,
+            };
+            let governance = own.governance().await?;
             let operations = step.operations(own.network(), &|namespace| governance.policy(namespace));
             own.writer()
                 .apply(&operations)
                 .await
                 .map_err(|error| LinkedError::Write(own.name.clone(), error))?;
-            let (row, line) = status_row(
-                own.network(),
-                &own.name,
-                Some(&Some(IntentStatus::after(decision))),
-                None,
-            );
+            let status = Some(IntentStatus::after(decision));
+            let (row, line) = status_row(own.network(), &own.name, Some(&status), None);
             let json = json!({"id": id.to_string(), "decision": decision.name(), "ledgers": [row]});
             output.done(&json, format!("intent        {id}\n{line}"), "the intent was ended")
         })

@@ -187,8 +187,8 @@ async fn declare_reads(
             let namespace = Policy::base_of(read.namespace()).unwrap_or_else(|| read.namespace().clone());
             let mut members = signers.iter().filter_map(|key| membership.member(key));
             if !members.any(|member| membership.may_write(member, &namespace)) {
-                output.note(format_args!(
-                    "warning: a rule of '{}' reads a key that no signer may write, so the intent cannot lock it ({}); \
+                output.warn(format_args!(
+                    "a rule of '{}' reads a key that no signer may write, so the intent cannot lock it ({}); \
                      add a writer with --consent",
                     ledger.name,
                     describe::operation(read)
@@ -204,8 +204,8 @@ async fn warn_of_missing_links(ledgers: &Ledgers, intent: &Intent, output: Outpu
     for (from, to) in remote.flat_map(|network| [(intent.home, network), (network, intent.home)]) {
         if ledgers.get(from).await?.link(to).await?.is_none() {
             let (from, to) = (ledgers.name(from), ledgers.name(to));
-            output.note(format_args!(
-                "warning: the intent cannot be sent until '{from}' has a link to '{to}'; add it with `quipu link add`, \
+            output.warn(format_args!(
+                "the intent cannot be sent until '{from}' has a link to '{to}'; add it with `quipu link add`, \
                  or choose another --home"
             ));
         }

@@ -11,9 +11,8 @@ use quipu_client::linked::{Ledger, Ledgers};
 use quipu_client::rules::RuleRefusal;
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::display::escape_inline;
-use quipu_ledger::intent::{Decision, Intent, IntentId, IntentStatus, SignedIntent};
+use quipu_ledger::intent::{Decision, IntentId, IntentStatus, SignedIntent};
 use quipu_ledger::policy::Detail;
-use quipu_ledger::state::StateKey;
 use quipu_node::clock;
 use serde_json::{Value, json};
 
@@ -58,13 +57,11 @@ pub(crate) struct List {
 pub(super) fn describe(signed: &SignedIntent, name: &dyn Fn(NetworkId) -> String) -> (Value, String) {
     let missing = Vec::from_iter(signed.missing_signers().iter().map(ToString::to_string));
     let count = signed.intent.signers().len();
-    let mut text = intent_lines(&signed.intent, name);
+    let mut text = intent_lines(&signed.intent, None, name);
     text += &format!("\nsignatures    {} of {count}", count.saturating_sub(missing.len()));
     text.extend(missing.iter().map(|key| format!("\nnot signed by {key}")));
-    (
-        with_fields(intent_json(&signed.intent), [("missing_signatures", json!(missing))]),
-        text,
-    )
+    let json = intent_json(&signed.intent, None);
+    (with_fields(json, [("missing_signatures", json!(missing))]), text)
 }
 
 /// The JSON and the text line of an intent's status on one ledger. `None` if the ledger did not respond.
@@ -126,7 +123,7 @@ impl Sign {
         }
         let names = self.ledgers.names(global)?;
         let name = |network: NetworkId| names.get(&network).cloned().unwrap_or_else(|| network.to_string());
-        announce(&key, output, || intent_lines(&signed.intent, &name));
+        announce(&key, output, || intent_lines(&signed.intent, None, &name));
         signed.sign_with(&key)?;
         let (json, text) = describe(&signed, &name);
         file::write(&self.file, &signed, &text, true)?;
@@ -227,8 +224,8 @@ async fn locate(ledgers: &Ledgers, id: IntentId) -> Result<(Ledger, NetworkId, b
 
 /// The intent with this id, if it is in doubt on `ledger`.
 pub(super) async fn find_open(ledger: &Ledger, id: IntentId) -> Result<Option<SignedIntent>, CliError> {
-    let open = ledger.open_intents().await?.into_iter().map(|(signed, _)| signed);
-    Ok(open.into_iter().find(|signed| signed.intent.id() == id))
+    let mut open = ledger.open_intents().await?.into_iter().map(|(signed, _)| signed);
+    Ok(open.find(|signed| signed.intent.id() == id))
 }
 
 impl List {
@@ -274,7 +271,8 @@ async fn list_open(ledgers: &Ledgers, own: &Ledger, names_shard: bool) -> Result
     let place = shard.map(|name| format!(" of {name}")).unwrap_or_default();
     let (mut intents, mut lines) = (Vec::new(), Vec::new());
     for (SignedIntent { intent, .. }, height) in open {
-        let locks = locks_of(own, &intent).await?;
+        let governance = own.governance().await?;
+        let locks = intent.locked_keys(own.network(), &|namespace| governance.policy(namespace));
         let (id, home, deadline) = (intent.id(), ledgers.name(intent.home), time_text(intent.deadline));
         lines.push(format!(
             "{id}  home {home}  prepared in block {height}{place}  deadline {deadline}"
@@ -288,14 +286,7 @@ async fn list_open(ledgers: &Ledgers, own: &Ledger, names_shard: bool) -> Result
             .iter()
             .map(|key| json!({"namespace": key.namespace(), "key": bytes_json(key.key())}));
         let fields = [("prepared", json!(height.to_string())), ("locks", locks.collect())];
-        intents.push(with_shard(with_fields(intent_json(&intent), fields), shard));
+        intents.push(with_shard(with_fields(intent_json(&intent, None), fields), shard));
     }
     Ok((intents, lines))
-}
-
-async fn locks_of(ledger: &Ledger, intent: &Intent) -> Result<Vec<StateKey>, CliError> {
-    let governance = ledger.governance().await?;
-    Ok(Vec::from_iter(intent.locked_keys(ledger.network(), &|namespace| {
-        governance.policy(namespace)
-    })))
 }

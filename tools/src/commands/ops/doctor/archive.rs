@@ -117,11 +117,8 @@ fn last_block(
 /// The height below which a stopped node has pruned. The store check reports a store that does not open.
 fn pruned_below(prepared: &PreparedNode) -> Option<Height> {
     let scratch = tempfile::tempdir().ok()?;
-    Some(
-        Store::open_read_only(&prepared.dir.join(DATA_DIR), scratch.path())
-            .ok()?
-            .pruned(),
-    )
+    let store = Store::open_read_only(&prepared.dir.join(DATA_DIR), scratch.path()).ok()?;
+    Some(store.pruned())
 }
 
 /// The node's answer to `/readyz`, if it serves that over plain HTTP.

@@ -132,34 +132,17 @@ fn measure_fsync_latency(dir: &Path) -> io::Result<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::DiagnosisStatus;
+    use super::super::DiagnosisStatus::{Failed, Passed, Warning};
     use super::*;
 
     #[test]
     fn a_disk_is_judged_by_room_kind_and_time() {
         let verdicts = [300, 1_000, 100_000].map(|free| check_free_space(free, 400).status);
-        assert_eq!(
-            verdicts,
-            [
-                DiagnosisStatus::Failed,
-                DiagnosisStatus::Warning,
-                DiagnosisStatus::Passed
-            ]
-        );
-        assert_eq!(
-            check_free_space(0, 0).status,
-            DiagnosisStatus::Passed,
-            "the floor is switched off"
-        );
-        assert_eq!(check_file_system(0x6969).status, DiagnosisStatus::Warning);
-        assert_eq!(check_file_system(0xef53).status, DiagnosisStatus::Passed);
-        assert_eq!(
-            check_fsync_latency(Duration::from_millis(20)).status,
-            DiagnosisStatus::Warning
-        );
-        assert_eq!(
-            check_fsync_latency(Duration::from_micros(300)).status,
-            DiagnosisStatus::Passed
-        );
+        assert_eq!(verdicts, [Failed, Warning, Passed]);
+        assert_eq!(check_free_space(0, 0).status, Passed, "the floor is switched off");
+        assert_eq!(check_file_system(0x6969).status, Warning);
+        assert_eq!(check_file_system(0xef53).status, Passed);
+        assert_eq!(check_fsync_latency(Duration::from_millis(20)).status, Warning);
+        assert_eq!(check_fsync_latency(Duration::from_micros(300)).status, Passed);
     }
 }

@@ -32,16 +32,10 @@ pub(super) fn run_checks(node: Option<&PreparedNode>, lock: &Path) -> Vec<Diagno
         ));
     }
     if let Some((PreparedNode { config, .. }, dir)) = node.zip(lock.parent()) {
-        let listeners = [
-            config.http.as_ref().and_then(|http| http.tls.as_ref()),
-            config.operations.tls.as_ref(),
-        ];
-        diagnoses.extend(
-            listeners
-                .into_iter()
-                .flatten()
-                .filter_map(|tls| check_key_permissions(&dir.join(&tls.key))),
-        );
+        let http = config.http.as_ref().and_then(|http| http.tls.as_ref());
+        for tls in http.into_iter().chain(&config.operations.tls) {
+            diagnoses.extend(check_key_permissions(&dir.join(&tls.key)));
+        }
     }
     diagnoses
 }
@@ -114,19 +108,16 @@ fn memory_mib() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::DiagnosisStatus;
+    use super::super::DiagnosisStatus::{Passed, Warning};
     use super::*;
 
     #[test]
     fn too_little_is_doubtful_and_enough_is_fine() {
-        assert_eq!(check_open_files("it", Some(1024)).status, DiagnosisStatus::Warning);
-        assert_eq!(
-            check_open_files("it", Some(RECOMMENDED_OPEN_FILES)).status,
-            DiagnosisStatus::Passed
-        );
-        assert_eq!(check_open_files("it", None).status, DiagnosisStatus::Passed);
-        assert_eq!(check_memory(800, 256).status, DiagnosisStatus::Warning);
-        assert_eq!(check_memory(900, 256).status, DiagnosisStatus::Passed);
+        assert_eq!(check_open_files("it", Some(1024)).status, Warning);
+        assert_eq!(check_open_files("it", Some(RECOMMENDED_OPEN_FILES)).status, Passed);
+        assert_eq!(check_open_files("it", None).status, Passed);
+        assert_eq!(check_memory(800, 256).status, Warning);
+        assert_eq!(check_memory(900, 256).status, Passed);
     }
 
     #[test]

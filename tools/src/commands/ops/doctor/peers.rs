@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use quipu_client::protocol::{LinkTable, NodeMetrics, NodeStatus};
-use quipu_client::{Client, ClientError, ClientSettings, KnownNetwork, ReadError};
+use quipu_client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, ReadError};
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file;
 use quipu_ledger::membership::{Node, NodeRole};
@@ -21,7 +21,7 @@ use crate::output::format::time_text;
 use crate::output::tolerance::Tolerance;
 use crate::rpc::connectivity::Connectivity;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{block_on, endpoints};
+use crate::session::block_on;
 
 /// Timeout of each request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -53,7 +53,8 @@ pub(super) fn run_checks(
         bootstrap_client.resolve_names().await;
         let (membership, client) = match FetchedMembership::read(&bootstrap_client, REQUEST_TIMEOUT).await {
             Ok(FetchedMembership { membership, .. }) => {
-                let client = Client::with_contacts(endpoints(&membership), contacts, &key, settings())?;
+                let endpoints = membership.nodes.iter().map(Endpoint::from).collect();
+                let client = Client::with_contacts(endpoints, contacts, &key, settings())?;
                 client.resolve_names().await;
                 (membership, client)
             }

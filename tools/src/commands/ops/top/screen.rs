@@ -7,7 +7,8 @@ use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{Row, Sparkline, Table, Widget as _};
 
-use super::sample::{TopNodeView, TopView};
+use super::sample::{NodeActivity, TopNodeView, TopView};
+use crate::output::table::or_dash;
 
 /// Width of the text output in columns.
 const WIDTH: u16 = 118;
@@ -58,8 +59,10 @@ pub(super) fn draw(view: &TopView, area: Rect, buffer: &mut Buffer) {
         .style(Style::new().fg(Color::Green))
         .render(chart, buffer);
     let rows = view.stages.iter().map(|stage| {
-        let (waited, took) = (format_quantiles(stage.queue_time), format_quantiles(stage.service_time));
-        Row::new([stage.name.clone(), waited.0, waited.1, took.0, took.1])
+        let times = [stage.queue_time, stage.service_time]
+            .into_iter()
+            .flat_map(format_quantiles);
+        Row::new([stage.name.clone()].into_iter().chain(times))
     });
     columns(&STAGE_COLUMNS, rows).render(stages, buffer);
 }
@@ -119,17 +122,11 @@ fn columns<'a>(columns: &[(&'static str, u16)], rows: impl Iterator<Item = Row<'
 }
 
 fn row(node: &TopNodeView, highest: u64) -> Row<'static> {
-    let of = |field: &dyn Fn(&NodeStatus) -> String| node.status.as_ref().map_or_else(|| "-".to_owned(), field);
-    let of_activity = |field: &dyn Fn(&super::sample::NodeActivity) -> String| {
-        node.activity.as_ref().map_or_else(|| "-".to_owned(), field)
-    };
-    let (p50, p99) = format_quantiles(node.activity.and_then(|activity| activity.latency));
-    let role = node
-        .status
-        .as_ref()
-        .map_or("unreachable", |status| &status.role)
-        .to_owned();
-    let colour = match role.as_str() {
+    let of = |field: &dyn Fn(&NodeStatus) -> String| or_dash(node.status.as_ref().map(field));
+    let of_activity = |field: fn(NodeActivity) -> String| or_dash(node.activity.map(field));
+    let [p50, p99] = format_quantiles(node.activity.and_then(|activity| activity.latency));
+    let role = node.status.as_ref().map_or("unreachable", |status| &status.role);
+    let colour = match role {
         "leader" => Color::Green,
         "follower" | "learner" => Color::Reset,
         "unreachable" => Color::Red,
@@ -137,26 +134,24 @@ fn row(node: &TopNodeView, highest: u64) -> Row<'static> {
     };
     let cells = [
         node.name.clone(),
-        role,
+        role.to_owned(),
         of(&|status| status.term.to_string()),
         of(&|status| status.executed.height.to_string()),
         of(&|status| highest.saturating_sub(status.executed.height.get()).to_string()),
         of(&|status| status.certified.to_string()),
-        of_activity(&|activity| activity.rate.to_string()),
+        of_activity(|activity| activity.rate.to_string()),
         of(&|status| status.waiting.to_string()),
         p50,
         p99,
-        of_activity(&|activity| format!("{} %", activity.cpu_percent)),
-        of_activity(&|activity| format!("{} MiB", activity.memory >> 20)),
+        of_activity(|activity| format!("{} %", activity.cpu_percent)),
+        of_activity(|activity| format!("{} MiB", activity.memory >> 20)),
     ];
     Row::new(cells).style(Style::new().fg(colour))
 }
 
-fn format_quantiles(times: Option<(u64, u64)>) -> (String, String) {
-    times.map_or_else(
-        || ("-".to_owned(), "-".to_owned()),
-        |(p50, p99)| (format_micros(p50), format_micros(p99)),
-    )
+fn format_quantiles(times: Option<(u64, u64)>) -> [String; 2] {
+    let (p50, p99) = times.unzip();
+    [p50, p99].map(|micros| or_dash(micros.map(format_micros)))
 }
 
 /// Formats microseconds with about three significant digits and a unit.
@@ -172,32 +167,13 @@ fn format_micros(micros: u64) -> String {
 #[cfg(test)]
 mod tests {
     use quipu_client::protocol::OrderingEngine;
-    use quipu_crypto::id::{Height, Slot, Term};
 
     use super::*;
-    use crate::commands::ops::top::sample::{NodeActivity, StageView};
-    use crate::rpc::connectivity::tests::network;
+    use crate::commands::ops::top::sample::StageView;
+    use crate::rpc::connectivity::tests::{network, node_status};
 
     fn node(slot: u32, role: &str, executed: u64) -> TopNodeView {
-        let mut status = NodeStatus {
-            network: Default::default(),
-            slot: Slot(slot),
-            name: format!("node{slot}"),
-            role: role.to_owned(),
-            term: Term(3),
-            leader: Some(Slot(2)),
-            tip: Default::default(),
-            commit: Height(executed),
-            executed: Default::default(),
-            waiting: 5,
-            version: String::new(),
-            disk: Default::default(),
-            clock: Default::default(),
-            certified: Height(executed.saturating_sub(1)),
-            arriving: None,
-            accused: Vec::new(),
-        };
-        status.executed.height = Height(executed);
+        let status = node_status(slot, role, executed);
         let latency = Some((950, 12_345));
         let since = NodeActivity {
             rate: 1_200,
