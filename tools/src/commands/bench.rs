@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use assets_namespace::NetworkChanges;
-use clap::builder::RangedI64ValueParser;
+use clap::builder::{PossibleValue, RangedI64ValueParser};
 use clap::{Args, ValueEnum};
 use keys::{KeyDistribution, KeySpace};
 use load::LoadGenerator;
@@ -36,7 +36,6 @@ use presign::{BenchPlan, DEFAULT_MEMORY_MIB, StepQueue};
 use quipu_client::Client;
 use quipu_client::Writer;
 use quipu_client::protocol::{Consistency, Rejection};
-use quipu_crypto::id::Slot;
 use quipu_genesis::development;
 use quipu_ledger::limits;
 use quipu_ledger::membership::{Member, Membership};
@@ -83,17 +82,6 @@ pub(crate) enum Workload {
     /// percent of them, between such an account and one hot account. Each run defines and issues its own asset first.
     /// At the end, every balance is checked against the acknowledged payments.
     Payments,
-}
-
-impl Workload {
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Put => "put",
-            Self::Transfer => "transfer",
-            Self::Mixed => "mixed",
-            Self::Payments => "payments",
-        }
-    }
 }
 
 const LONG_HELP: &str = "\
@@ -233,6 +221,11 @@ pub(crate) struct Bench {
     identity: IdentityArgs,
 }
 
+/// The name under which an option takes `value`.
+fn value_name(value: &impl ValueEnum) -> String {
+    String::from_iter(value.to_possible_value().iter().map(PossibleValue::get_name))
+}
+
 fn count_up_to(limit: usize) -> RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=i64::try_from(limit).unwrap_or(i64::MAX))
 }
@@ -276,18 +269,18 @@ impl Bench {
         let voters = membership.voters().count();
         let limits = calibration::measure(&directory, voters, &sample(&plan)?)?;
         let load = self.load(&session, &plan, queue, timeout)?;
-        let nodes = nodes(&membership);
+        let nodes = &membership.nodes;
         let (measured, before, after) = session.run(async {
             // This connects, and tells the client which node is the leader.
             session.client.reader(READ_TIMEOUT).status().await?;
-            output.note(format_args!(
-                "sending for {} with {} clients",
-                self.describe_length(&plan),
-                self.clients
-            ));
-            let before = resources::sample(&session.client, &nodes).await;
+            let length = match self.transactions {
+                Some(_) => format!("{} transactions", plan.count),
+                None => format!("{} s", self.seconds),
+            };
+            output.note(format_args!("sending for {length} with {} clients", self.clients));
+            let before = resources::sample(&session.client, nodes).await;
             let measured = load.run(output).await?;
-            let after = resources::sample(&session.client, &nodes).await;
+            let after = resources::sample(&session.client, nodes).await;
             if self.workload == Workload::Transfer {
                 accounts::check_total_balance(&session.client, &plan, timeout).await?;
             }
@@ -422,8 +415,8 @@ impl Bench {
         if matches!(self.keys(), KeyDistribution::Fresh | KeyDistribution::Random) && self.workload != Workload::Put {
             let text = format!(
                 "--workload {} needs existing keys, so it cannot use --keys {}",
-                self.workload.name(),
-                self.keys().name()
+                value_name(&self.workload),
+                value_name(&self.keys())
             );
             return Err(CliError::usage(text).hint("choose --keys uniform or --keys zipf"));
         }
@@ -507,28 +500,12 @@ impl Bench {
         })
     }
 
-    fn describe_length(&self, plan: &BenchPlan) -> String {
-        match self.transactions {
-            Some(_) => format!("{} transactions", plan.count),
-            None => format!("{} s", self.seconds),
-        }
-    }
-
     /// Returns the number of operations to prepare: an upper bound for what the run can send.
     fn operation_count(&self) -> u64 {
-        let seconds = u64::from(self.seconds);
-        let by_rate = |rate: u32| seconds.saturating_mul(u64::from(rate));
-        let by_clients = || {
-            seconds.saturating_mul(
-                u64::from(self.clients)
-                    .saturating_mul(MAX_RATE_PER_CLIENT)
-                    .min(MAX_TOTAL_RATE),
-            )
-        };
-        self.transactions
-            .or(self.prepare)
-            .unwrap_or_else(|| self.rate.map_or_else(by_clients, by_rate))
-            .min(MAX_OPERATIONS)
+        let by_clients = u64::from(self.clients).saturating_mul(MAX_RATE_PER_CLIENT);
+        let rate = self.rate.map_or(by_clients.min(MAX_TOTAL_RATE), u64::from);
+        let timed = u64::from(self.seconds).saturating_mul(rate);
+        self.transactions.or(self.prepare).unwrap_or(timed).min(MAX_OPERATIONS)
     }
 }
 
@@ -602,12 +579,6 @@ fn with_own_client<T>(
         client.close().await;
         result
     })
-}
-
-/// The nodes of the network, with their names.
-fn nodes(membership: &Membership) -> Vec<(Slot, String)> {
-    let nodes = membership.nodes.iter();
-    nodes.map(|node| (node.slot, node.name.clone())).collect()
 }
 
 /// Converts a count to `f64`, which is exact below 2^52.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use quipu_client::protocol::Entry;
 use quipu_client::{Client, ReadOptions};
 use quipu_ledger::operation::{Condition, Operation, Version};
-use quipu_ledger::transaction::SignedTransaction;
 use rand::SeedableRng;
 
 use super::Workload;
@@ -100,21 +99,15 @@ pub(super) fn transfer(plan: &BenchPlan, from: Account, to: Account) -> Vec<Oper
     ]
 }
 
-/// Signs a transfer between two accounts as they were read.
-pub(super) fn sign(plan: &BenchPlan, from: Account, to: Account) -> Result<SignedTransaction, CliError> {
-    Ok(plan.signer.sign(transfer(plan, from, to))?)
-}
-
 /// Scans all accounts, and checks that their number and the sum of their balances are unchanged.
 pub(super) async fn check_total_balance(client: &Client, plan: &BenchPlan, timeout: Duration) -> Result<(), CliError> {
     let (prefix, options) = (plan.space.prefix(), ReadOptions::default());
     let accounts = client
         .scan(&plan.namespace, prefix.as_bytes(), &options, timeout)
         .await?;
-    let (mut sum, mut found) = (0_u64, 0_u64);
+    let (mut sum, found) = (0_u64, accounts.items.len() as u64);
     for entry in &accounts.items {
         sum = sum.saturating_add(balance(&entry.value)?);
-        found = found.saturating_add(1);
     }
     let expected = plan.space.count.saturating_mul(INITIAL_BALANCE);
     if (found, sum) == (plan.space.count, expected) {

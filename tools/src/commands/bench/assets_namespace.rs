@@ -13,7 +13,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::rpc::levels::read_governance;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// The namespace of payments if the user names none. It is the only one that the benchmark adds.
 pub(super) const DEFAULT_NAME: &str = "bench-payments";
@@ -33,7 +33,7 @@ pub(super) fn ensure(
     name: &Namespace,
     output: Output,
 ) -> Result<NetworkChanges, CliError> {
-    let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+    let timeout = global.read_timeout();
     let (membership, governance) = with_own_client(session, async |client| {
         let current = FetchedMembership::read(client, timeout).await?;
         let governance = read_governance(client, &current, timeout).await?;

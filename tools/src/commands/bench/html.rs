@@ -6,8 +6,8 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use super::plot::{Axis, AxisTick, Bar, Series, bar_chart, escape_html, format_micros, format_short, line_chart};
-use super::report::{describe_workload, is_several};
+use super::plot::{Axis, Bar, Series, bar_chart, escape_html, format_micros, format_short, line_chart};
+use super::report::{array, describe_workload, field, is_several};
 use super::resources::leader;
 use crate::output::format::with_fields;
 
@@ -50,11 +50,7 @@ fn format_number(value: &Value, pointer: &str, show: impl Fn(f64) -> String) -> 
 
 /// Returns the string or number at a JSON pointer as escaped text, or `-` if there is none.
 fn text_at(value: &Value, pointer: &str) -> String {
-    match value.pointer(pointer) {
-        None | Some(Value::Null) => "-".to_owned(),
-        Some(Value::String(text)) => escape_html(text),
-        Some(other) => escape_html(&other.to_string()),
-    }
+    escape_html(&field(value, pointer))
 }
 
 /// A column of a table: its heading, the JSON pointer to its value in each row, and how to format that as a number.
@@ -99,8 +95,8 @@ fn render_machine(machine: Option<&Value>) -> String {
 /// All runs in one table.
 fn render_overview(runs: &[Value]) -> String {
     let with_leader = |run: &Value| {
-        let processes = run.pointer("/report/processes").and_then(Value::as_array);
-        let leader = processes.and_then(|all| leader(all)).cloned().unwrap_or_default();
+        let processes = array(run, "/report/processes");
+        let leader = processes.and_then(leader).cloned().unwrap_or_default();
         with_fields(run.clone(), [("leader", leader)])
     };
     let columns: &[Column] = &[
@@ -178,36 +174,35 @@ fn render_run(name: &str, report: &Value) -> String {
     out
 }
 
+/// A line chart under a heading with its title.
+fn titled_chart(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>]) -> String {
+    format!("<h3>{title}</h3>{}\n", line_chart(title, x, y, series))
+}
+
+fn y_values(series: &[Series<'_>]) -> impl Iterator<Item = f64> {
+    series.iter().flat_map(|series| &series.points).map(|(_, y)| *y)
+}
+
 /// Plots the counts in each second of the run.
 fn render_timeline(report: &Value) -> String {
     let Some(seconds) = report.get("course").and_then(Value::as_array) else {
         return String::new();
     };
-    let points = |name: &str| -> Vec<(f64, f64)> {
-        let values = seconds
+    let all = ["committed", "failed", "rejected", "reads"].map(|name| {
+        let counts = seconds
             .iter()
             .map(|second| second.get(name).and_then(Value::as_f64).unwrap_or(0.0));
-        (0..3_600_u32).map(f64::from).zip(values).collect()
-    };
-    let all = ["committed", "failed", "rejected", "reads"].map(|name| Series {
-        name,
-        points: points(name),
+        let points = (0..3_600_u32).map(f64::from).zip(counts).collect();
+        Series { name, points }
     });
     let used: Vec<Series<'_>> = all
         .into_iter()
         .filter(|series| series.name == "committed" || series.points.iter().any(|(_, count)| *count > 0.0))
         .collect();
-    let max_count = used
-        .iter()
-        .flat_map(|series| &series.points)
-        .map(|(_, count)| *count)
-        .fold(0.0, f64::max);
+    let max_count = y_values(&used).fold(0.0, f64::max);
     let last = u32::try_from(seconds.len()).map_or(1.0, f64::from) - 1.0;
     let x = Axis::linear(last.max(1.0), " s");
-    format!(
-        "<h3>Throughput over time</h3>{}\n",
-        line_chart("Throughput over time", &x, &Axis::linear(max_count, "/s"), &used)
-    )
+    titled_chart("Throughput over time", &x, &Axis::linear(max_count, "/s"), &used)
 }
 
 /// Plots latency by percentile, with logarithmic axes.
@@ -233,41 +228,22 @@ fn render_latencies(report: &Value) -> String {
         })
         .filter(|series| !series.points.is_empty())
         .collect();
-    let values = || {
-        all.iter()
-            .flat_map(|series| &series.points)
-            .map(|(_, y)| 10_f64.powf(*y))
-    };
+    let values = || y_values(&all).map(|y| 10_f64.powf(y));
     if all.is_empty() {
         return String::new();
     }
-    let ticks = [
-        (0.0, "0 %"),
-        (1.0, "90 %"),
-        (2.0, "99 %"),
-        (3.0, "99.9 %"),
-        (4.0, "99.99 %"),
-        (5.0, "100 %"),
-    ];
+    let labels = ["0 %", "90 %", "99 %", "99.9 %", "99.99 %", "100 %"].map(str::to_owned);
     let x = Axis {
         low: 0.0,
         high: 5.0,
-        ticks: ticks
-            .map(|(at, text)| AxisTick {
-                at,
-                text: text.to_owned(),
-            })
-            .into(),
+        ticks: (0..6_u8).map(f64::from).zip(labels).collect(),
     };
     let y = Axis::logarithmic(
         values().fold(f64::MAX, f64::min),
         values().fold(0.0, f64::max),
         format_micros,
     );
-    format!(
-        "<h3>Latency by percentile</h3>{}\n",
-        line_chart("Latency by percentile", &x, &y, &all)
-    )
+    titled_chart("Latency by percentile", &x, &y, &all)
 }
 
 /// Plots the commit rate next to the limits of the machine.
@@ -297,23 +273,14 @@ fn render_processes(report: &Value) -> String {
     };
     let mut out = String::new();
     if let Some(leader_process) = leader(all) {
-        let stages = leader_process
-            .get("stages")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten();
-        let bars_of = stages.filter_map(|stage| {
+        let stages = array(leader_process, "/stages").unwrap_or_default();
+        let bars_of = stages.iter().filter_map(|stage| {
             let (queue, service) = (number(stage, "/queue_us/mean"), number(stage, "/service_us/mean"));
             queue.or(service)?;
-            Some(Bar {
-                name: stage.get("name")?.as_str()?.to_owned(),
-                parts: [queue.unwrap_or(0.0), service.unwrap_or(0.0)],
-                text: format!(
-                    "{} + {}",
-                    format_micros(queue.unwrap_or(0.0)),
-                    format_micros(service.unwrap_or(0.0))
-                ),
-            })
+            let parts = [queue, service].map(|mean| mean.unwrap_or(0.0));
+            let name = stage.get("name")?.as_str()?.to_owned();
+            let text = parts.map(format_micros).join(" + ");
+            Some(Bar { name, parts, text })
         });
         let bars: Vec<Bar> = bars_of.collect();
         let _ = writeln!(
@@ -368,14 +335,13 @@ fn render_stages(process: &Value) -> String {
 }
 
 fn render_threads(process: &Value) -> String {
-    let threads = process.get("threads").and_then(Value::as_array);
     let columns: &[Column] = &[
         ("threads", "/name", None),
         ("count", "/count", None),
         ("cpu s", "/cpu_s", None),
         ("waiting for a cpu s", "/ready_s", None),
     ];
-    table(columns, threads.map_or(&[], Vec::as_slice))
+    table(columns, array(process, "/threads").unwrap_or_default())
 }
 
 #[cfg(test)]

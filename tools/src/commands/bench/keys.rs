@@ -27,17 +27,6 @@ pub(crate) enum KeyDistribution {
     Zipf,
 }
 
-impl KeyDistribution {
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Fresh => "fresh",
-            Self::Random => "random",
-            Self::Uniform => "uniform",
-            Self::Zipf => "zipf",
-        }
-    }
-}
-
 /// A fast random number generator that gives the same sequence for the same seed.
 pub(super) type BenchRng = Xoshiro256PlusPlus;
 

@@ -254,7 +254,7 @@ impl RunState {
             self.read_account(client, plan.space.key(from)),
             self.read_account(client, plan.space.key(to))
         );
-        let signed = from.and_then(|from| to.and_then(|to| accounts::sign(plan, from, to)));
+        let signed = from.and_then(|from| Ok(plan.signer.sign(accounts::transfer(plan, from, to?))?));
         match signed {
             Ok(signed) => self.send(client, &signed, retry_if_busy).await,
             // Nothing was sent. A failed read has already been counted as such.
@@ -265,12 +265,8 @@ impl RunState {
     async fn read_account(&self, client: &Client, key: Vec<u8>) -> Result<Account, CliError> {
         let started = Instant::now();
         let entry = self.read(client, key).await;
-        let account = entry.and_then(|entry| {
-            entry.map_or_else(
-                || Err(CliError::general("internal", "a benchmark account no longer exists")),
-                Account::from_entry,
-            )
-        });
+        let missing = || CliError::general("internal", "a benchmark account no longer exists");
+        let account = entry.and_then(|entry| Account::from_entry(entry.ok_or_else(missing)?));
         let outcome = match &account {
             Ok(_) => StepOutcome::Read,
             Err(error) => StepOutcome::ReadFailed(error.clone()),
@@ -349,8 +345,7 @@ impl RunState {
     }
 
     fn record_lag(&self, lag: Duration) {
-        let lag = micros(lag);
-        self.update_stats(|stats| stats.lag.saturating_record(lag));
+        self.stats.lock().lag.saturating_record(micros(lag));
     }
 
     fn record(&self, outcome: StepOutcome, latency: Duration) {

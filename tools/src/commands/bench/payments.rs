@@ -47,15 +47,6 @@ pub(super) enum PaymentIds {
     Random,
 }
 
-impl PaymentIds {
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Ascending => "ascending",
-            Self::Random => "random",
-        }
-    }
-}
-
 /// A payment between the accounts of two ranks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RankedPayment {

@@ -38,17 +38,12 @@ pub(super) struct Series<'a> {
     pub(super) points: Vec<(f64, f64)>,
 }
 
-/// A labelled tick on an axis.
-pub(super) struct AxisTick {
-    pub(super) at: f64,
-    pub(super) text: String,
-}
-
 /// An axis, from its lowest to its highest value.
 pub(super) struct Axis {
     pub(super) low: f64,
     pub(super) high: f64,
-    pub(super) ticks: Vec<AxisTick>,
+    /// The value and the label of each tick.
+    pub(super) ticks: Vec<(f64, String)>,
 }
 
 impl Axis {
@@ -57,24 +52,15 @@ impl Axis {
         let high = if high.is_finite() && high > 0.0 { high } else { 1.0 };
         let rough = high / 4.0;
         let ten = 10_f64.powf(rough.log10().floor());
-        let steps = [1.0, 2.0, 2.5, 5.0, 10.0];
-        let step = steps
-            .iter()
-            .map(|step| step * ten)
-            .find(|step| *step >= rough)
-            .unwrap_or(rough);
+        let steps = [1.0, 2.0, 2.5, 5.0, 10.0].map(|step| step * ten);
+        let step = steps.into_iter().find(|step| *step >= rough).unwrap_or(rough);
         let marks = (0..=4_u32)
             .map(|index| f64::from(index) * step)
             .filter(|at| *at <= high * 1.001);
         Self {
             low: 0.0,
             high: high * 1.05,
-            ticks: marks
-                .map(|at| AxisTick {
-                    at,
-                    text: format!("{}{unit}", format_short(at)),
-                })
-                .collect(),
+            ticks: marks.map(|at| (at, format!("{}{unit}", format_short(at)))).collect(),
         }
     }
 
@@ -86,12 +72,7 @@ impl Axis {
         Self {
             low,
             high,
-            ticks: decades
-                .map(|at| AxisTick {
-                    at,
-                    text: text(10_f64.powf(at)),
-                })
-                .collect(),
+            ticks: decades.map(|at| (at, text(10_f64.powf(at)))).collect(),
         }
     }
 
@@ -109,8 +90,8 @@ pub(super) fn line_chart(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>])
         "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{0}\"><title>{0}</title>",
         escape_html(title)
     );
-    for tick in &y.ticks {
-        let (at, end, text) = (to_y(tick.at), WIDTH - RIGHT, escape_html(&tick.text));
+    for (value, label) in &y.ticks {
+        let (at, end, text) = (to_y(*value), WIDTH - RIGHT, escape_html(label));
         let _ = write!(
             out,
             "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{end}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/>\
@@ -119,8 +100,8 @@ pub(super) fn line_chart(title: &str, x: &Axis, y: &Axis, series: &[Series<'_>])
             at + 4.0
         );
     }
-    for tick in &x.ticks {
-        let (at, low, text) = (to_x(tick.at), HEIGHT - BOTTOM, escape_html(&tick.text));
+    for (value, label) in &x.ticks {
+        let (at, low, text) = (to_x(*value), HEIGHT - BOTTOM, escape_html(label));
         let _ = write!(
             out,
             "<line class=\"grid\" x1=\"{at:.1}\" x2=\"{at:.1}\" y1=\"{TOP}\" y2=\"{low}\"/>\
@@ -216,10 +197,7 @@ mod tests {
         let axis = || Axis {
             low: 0.0,
             high: 1.0,
-            ticks: vec![AxisTick {
-                at: 0.5,
-                text: nasty.to_owned(),
-            }],
+            ticks: vec![(0.5, nasty.to_owned())],
         };
         let series = [Series {
             name: nasty,
@@ -248,13 +226,7 @@ mod tests {
 
     #[test]
     fn marks_are_round_and_within_the_axis() {
-        let texts = |axis: &Axis| {
-            axis.ticks
-                .iter()
-                .map(|mark| mark.text.clone())
-                .collect::<Vec<_>>()
-                .join(" ")
-        };
+        let texts = |axis: &Axis| Vec::from_iter(axis.ticks.iter().map(|(_, label)| label.as_str())).join(" ");
         assert_eq!(texts(&Axis::linear(18_000.0, "/s")), "0/s 5.0k/s 10k/s 15k/s");
         assert_eq!(texts(&Axis::linear(0.0, "")), "0 0.250 0.500 0.750 1");
         assert_eq!(

@@ -188,6 +188,11 @@ impl BenchPlan {
         }
     }
 
+    fn sign_chunk(&self, chunk: u64) -> Result<Vec<BenchStep>, CliError> {
+        let steps = self.generate_chunk(chunk).into_iter();
+        steps.map(|unsigned| self.sign(unsigned)).collect()
+    }
+
     fn chunks(&self) -> u64 {
         self.count.div_ceil(self.chunk_steps())
     }
@@ -239,12 +244,7 @@ impl StepQueue {
         let started = Instant::now();
         let (ahead, _) = plan.presign_limits();
         let chunks = (0..ahead.div_ceil(plan.chunk_steps())).into_par_iter();
-        let signed = chunks.map(|chunk| {
-            plan.generate_chunk(chunk)
-                .into_iter()
-                .map(|unsigned| plan.sign(unsigned))
-                .collect()
-        });
+        let signed = chunks.map(|chunk| plan.sign_chunk(chunk));
         let signed = signed.collect::<Result<VecDeque<Vec<BenchStep>>, CliError>>()?;
         let took = started.elapsed();
         let is_signed = |step: &&BenchStep| matches!(step, BenchStep::Put(_) | BenchStep::Payment(..));
@@ -329,12 +329,7 @@ impl StepQueue {
 /// Signs the remaining chunks until the receiver is dropped. It uses one thread, to leave the cores to the nodes.
 fn sign_rest(plan: &BenchPlan, first: u64, sender: &SyncSender<Result<Vec<BenchStep>, CliError>>) {
     for chunk in first..plan.chunks() {
-        let signed = plan
-            .generate_chunk(chunk)
-            .into_iter()
-            .map(|unsigned| plan.sign(unsigned))
-            .collect();
-        if sender.send(signed).is_err() {
+        if sender.send(plan.sign_chunk(chunk)).is_err() {
             return;
         }
     }

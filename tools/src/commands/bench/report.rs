@@ -14,9 +14,10 @@ use super::calibration::MachineLimits;
 use super::load::RunResult;
 use super::payments::BenchAsset;
 use super::stats::{BenchStats, curve, micros, percentiles};
-use super::{Bench, Workload, per_second};
+use super::{Bench, Workload, per_second, value_name};
 use crate::error::CliError;
 use crate::output::format::with_fields;
+use crate::output::table::or_dash;
 
 impl Bench {
     /// Builds the JSON report, except for the resource use of the processes.
@@ -28,8 +29,9 @@ impl Bench {
         let signing = measured.queue.signing_stats()?;
         let reasons = stats.reasons();
         let reason = |name: &str| reasons.get(name).cloned().unwrap_or_default();
+        let ratio_to = |limit: f64| json!(rounded(rate / limit.max(1.0), 10_000.0));
         let report = json!({
-            "workload": self.workload.name(),
+            "workload": value_name(&self.workload),
             "loop": if self.rate.is_some() { "open" } else { "closed" },
             "nodes": nodes.to_string(),
             "clients": self.clients.to_string(),
@@ -76,14 +78,8 @@ impl Bench {
                     }),
                 ),
                 ("limits", limits_report(limits)),
-                (
-                    "ratio_to_verify_limit",
-                    json!(rounded(rate / limits.verify_per_s.max(1.0), 10_000.0)),
-                ),
-                (
-                    "ratio_to_synced_writes",
-                    json!(rounded(rate / limits.synced_writes_per_s.max(1.0), 10_000.0)),
-                ),
+                ("ratio_to_verify_limit", ratio_to(limits.verify_per_s)),
+                ("ratio_to_synced_writes", ratio_to(limits.synced_writes_per_s)),
                 ("ratio_to_bare_put", json!(ratio_to_bare_put(stats, limits))),
             ],
         ))
@@ -91,7 +87,7 @@ impl Bench {
 
     fn keys_report(&self) -> Value {
         json!({
-            "choice": self.keys().name(),
+            "choice": value_name(&self.keys()),
             "count": self.key_count.to_string(),
             "zipf_exponent": self.zipf_exponent,
             "seed": self.seed.to_string(),
@@ -126,7 +122,7 @@ pub(super) fn payments_report(
         "asset": asset.name.as_str(),
         "hot_account": asset.hot_account()?.to_text(membership),
         "hot_percent": asset.hot_percent,
-        "ids": asset.ids.name(),
+        "ids": value_name(&asset.ids),
         "added_namespace": changes.added_namespace,
         "upgraded_chain": changes.upgraded_chain,
         "balances_sum_to_zero": true,
@@ -180,12 +176,20 @@ pub(super) fn rounded(value: f64, scale: f64) -> f64 {
     (value * scale).round() / scale
 }
 
+/// The string or number at a JSON pointer as text, or `-` if there is none.
+pub(super) fn field(value: &Value, pointer: &str) -> String {
+    let found = value.pointer(pointer).filter(|found| !found.is_null());
+    or_dash(found.map(|found| found.as_str().map_or_else(|| found.to_string(), str::to_owned)))
+}
+
+/// The array at a JSON pointer.
+pub(super) fn array<'v>(value: &'v Value, pointer: &str) -> Option<&'v [Value]> {
+    Some(value.pointer(pointer)?.as_array()?)
+}
+
 /// Formats a JSON report as text.
 pub(super) fn text(report: &Value) -> String {
-    let number = |pointer: &str| {
-        let found = report.pointer(pointer).filter(|found| !found.is_null());
-        found.map_or_else(|| "-".to_owned(), |value| value.to_string().replace('"', ""))
-    };
+    let number = |pointer: &str| field(report, pointer);
     let times = |pointer: &str| {
         let [p50, p90, p99, max] = ["p50", "p90", "p99", "max"].map(|name| number(&format!("{pointer}/{name}")));
         format!("p50 {p50} us, p90 {p90} us, p99 {p99} us, max {max} us")
@@ -236,12 +240,9 @@ pub(super) fn text(report: &Value) -> String {
         number("/signing/underruns")
     ));
     lines.extend(format_limits(number));
-    lines.extend(
-        report
-            .pointer("/processes")
-            .map(|processes| super::resources::text(processes, has_several_puts))
-            .unwrap_or_default(),
-    );
+    if let Some(processes) = report.get("processes") {
+        lines.extend(super::resources::text(processes, has_several_puts));
+    }
     lines.join("\n")
 }
 

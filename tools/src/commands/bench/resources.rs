@@ -10,11 +10,12 @@ use std::time::Duration;
 use quipu_client::Client;
 use quipu_client::protocol::NodeMetrics;
 use quipu_client::protocol::metrics::{LatencyHistogramSample, ProcessUsage, StageLatencySample, ThreadUsage};
-use quipu_crypto::id::Slot;
+use quipu_ledger::membership::Node;
 use serde_json::{Value, json};
 
-use super::report::rounded;
+use super::report::{array, field, rounded};
 use super::to_f64;
+use crate::output::format::with_fields;
 
 /// How long to wait for a node's metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,9 +38,9 @@ pub(super) struct Executed {
 }
 
 /// Samples each node in turn, and then the client.
-pub(super) async fn sample(client: &Client, nodes: &[(Slot, String)]) -> ResourceSample {
+pub(super) async fn sample(client: &Client, nodes: &[Node]) -> ResourceSample {
     let mut readings = Vec::new();
-    for (slot, name) in nodes {
+    for Node { slot, name, .. } in nodes {
         if let Ok(metrics) = client.reader(METRICS_TIMEOUT).node(*slot).metrics().await {
             readings.push((name.clone(), metrics));
         }
@@ -54,11 +55,8 @@ pub(super) async fn sample(client: &Client, nodes: &[(Slot, String)]) -> Resourc
 pub(super) fn report(before: &ResourceSample, after: &ResourceSample, executed: Executed, elapsed: Duration) -> Value {
     let nodes = after.nodes.iter().filter_map(|(name, now)| {
         let (_, then) = before.nodes.iter().find(|(_, then)| then.slot == now.slot)?;
-        let mut process = usage(name, &then.usage, &now.usage, executed);
-        if let Value::Object(fields) = &mut process {
-            fields.insert("stages".to_owned(), stages(then, now, elapsed));
-        }
-        Some(process)
+        let process = usage(name, &then.usage, &now.usage, executed);
+        Some(with_fields(process, [("stages", stages(then, now, elapsed))]))
     });
     let mut all: Vec<Value> = nodes.collect();
     all.push(usage("client", &before.client, &after.client, executed));
@@ -69,12 +67,8 @@ fn usage(name: &str, before: &ProcessUsage, after: &ProcessUsage, executed: Exec
     let user = after.user_ms.saturating_sub(before.user_ms);
     let system = after.system_ms.saturating_sub(before.system_ms);
     let written = after.written.saturating_sub(before.written);
-    let cpu_us = |count: u64| {
-        rounded(
-            to_f64(user.saturating_add(system)) * 1000.0 / to_f64(count.max(1)),
-            100.0,
-        )
-    };
+    let cpu_ms = to_f64(user.saturating_add(system));
+    let cpu_us = |count: u64| rounded(cpu_ms * 1000.0 / to_f64(count.max(1)), 100.0);
     let written_per = |count: u64| rounded(to_f64(written) / to_f64(count.max(1)), 10.0);
     let mib = |bytes: u64| rounded(to_f64(bytes) / 1_048_576.0, 10.0);
     json!({
@@ -103,12 +97,7 @@ fn thread_delta<'a>(before: &ProcessUsage, now: &'a ThreadUsage) -> (u64, u64, &
 
 /// Reports the thread groups that used the most CPU time.
 fn threads(before: &ProcessUsage, after: &ProcessUsage) -> Value {
-    let mut all: Vec<_> = after
-        .threads
-        .as_slice()
-        .iter()
-        .map(|now| thread_delta(before, now))
-        .collect();
+    let mut all = Vec::from_iter(after.threads.as_slice().iter().map(|now| thread_delta(before, now)));
     all.sort_by_key(|(cpu, ..)| std::cmp::Reverse(*cpu));
     let seconds = |nanos: u64| rounded(to_f64(nanos) / 1e9, 1000.0);
     let reported = all.iter().take(MAX_THREADS_REPORTED).filter(|(cpu, ..)| *cpu > 0);
@@ -163,10 +152,6 @@ fn summarise_times(histogram: &LatencyHistogramSample) -> Value {
 
 /// Formats the processes, and the leader's stages, as lines of text. `per_put` adds the costs of a put.
 pub(super) fn text(processes: &Value, per_put: bool) -> Vec<String> {
-    let field = |value: &Value, pointer: &str| {
-        let found = value.pointer(pointer).filter(|found| !found.is_null());
-        found.map_or_else(|| "-".to_owned(), ToString::to_string)
-    };
     let all = processes.as_array().map_or(&[][..], Vec::as_slice);
     let mut lines: Vec<String> = all
         .iter()
@@ -175,7 +160,7 @@ pub(super) fn text(processes: &Value, per_put: bool) -> Vec<String> {
             let put = per_put.then(|| format!(", {cpu} us and {written} bytes per put"));
             format!(
                 "{:10} {} us of CPU and {} bytes written per transaction{}; {} MiB, peak {}",
-                process.get("name").and_then(Value::as_str).unwrap_or_default(),
+                field(process, "/name"),
                 field(process, "/cpu_us_per_transaction"),
                 field(process, "/written_per_transaction"),
                 put.unwrap_or_default(),
@@ -185,15 +170,14 @@ pub(super) fn text(processes: &Value, per_put: bool) -> Vec<String> {
         })
         .collect();
     let Some(leader) = leader(all) else { return lines };
-    let stages = leader.get("stages").and_then(Value::as_array);
     lines.push(format!(
         "stages of  {}   waited: mean, p99 us     took: mean, p99 us   each  busy",
-        leader.get("name").and_then(Value::as_str).unwrap_or_default()
+        field(leader, "/name")
     ));
-    for stage in stages.into_iter().flatten() {
+    for stage in array(leader, "/stages").unwrap_or_default() {
         lines.push(format!(
             "  {:<12} {:>12} {:>9} {:>13} {:>9} {:>8} {:>6}",
-            stage.get("name").and_then(Value::as_str).unwrap_or_default(),
+            field(stage, "/name"),
             field(stage, "/queue_us/mean"),
             field(stage, "/queue_us/p99"),
             field(stage, "/service_us/mean"),
@@ -208,10 +192,9 @@ pub(super) fn text(processes: &Value, per_put: bool) -> Vec<String> {
 /// Returns the node whose mempool passed on the most transactions, which is taken to be the leader.
 pub(super) fn leader(processes: &[Value]) -> Option<&Value> {
     let pooled = |process: &&Value| {
-        let stages = process.get("stages")?.as_array()?;
-        let pool = stages
+        let pool = array(process, "/stages")?
             .iter()
-            .find(|stage| stage.get("name").is_some_and(|name| name == "pool"))?;
+            .find(|stage| field(stage, "/name") == "pool")?;
         pool.pointer("/queue_us/count")?.as_str()?.parse::<u64>().ok()
     };
     processes
@@ -222,6 +205,7 @@ pub(super) fn leader(processes: &[Value]) -> Option<&Value> {
 
 #[cfg(test)]
 mod tests {
+    use quipu_crypto::id::Slot;
     use quipu_node::telemetry::latency::PipelineLatencies;
 
     use super::*;
@@ -271,12 +255,8 @@ mod tests {
         assert_eq!(node["written_per_transaction"], json!(300.0));
         let line = &text(&report, true)[0];
         assert!(line.contains(", 25000.0 us and 75.0 bytes per put;"), "{line}");
-        let pool = node["stages"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|stage| stage["name"] == "pool")
-            .unwrap();
+        let mut stages = array(node, "/stages").unwrap().iter();
+        let pool = stages.find(|stage| stage["name"] == "pool").unwrap();
         assert_eq!(pool["queue_us"]["count"], "10");
         assert_eq!(pool["queue_us"]["mean"], json!(2_000.0));
         assert_eq!(pool["service_us"], Value::Null);

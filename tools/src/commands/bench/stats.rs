@@ -114,7 +114,7 @@ impl BenchStats {
     /// Counts a step that ended at `elapsed`. `latency` is recorded only for executed transactions and successful
     /// reads.
     pub(super) fn record(&mut self, outcome: StepOutcome, elapsed: Duration, latency: Duration) {
-        let mut bucket = TimeBucket::default();
+        let bucket = bucket_at(&mut self.buckets, elapsed);
         let error = match outcome {
             StepOutcome::Applied => {
                 increment(&mut self.committed);
@@ -135,9 +135,9 @@ impl BenchStats {
             }
             StepOutcome::Busy(retry_after_ms) => {
                 let rejection = Rejection::Busy { retry_after_ms };
-                self.record_retry_hint(retry_after_ms);
                 increment(self.rejected.entry(rejection.code().into()).or_default());
                 increment(&mut bucket.rejected);
+                self.record_retry_hint(retry_after_ms);
                 // There can be very many of these, so build an error only for the first.
                 self.first_error.is_none().then(|| rejection.into())
             }
@@ -158,22 +158,6 @@ impl BenchStats {
         };
         if let Some(error) = error {
             self.first_error.get_or_insert(error);
-        }
-        self.add_to_bucket(bucket, elapsed);
-    }
-
-    fn add_to_bucket(&mut self, counts: TimeBucket, elapsed: Duration) {
-        let index = usize::try_from(elapsed.as_millis() / BUCKET_MS).unwrap_or(usize::MAX);
-        // A timed run lasts at most an hour. Anything later is counted in the last bucket.
-        let index = index.min(60 * 60 * 10);
-        if self.buckets.len() <= index {
-            self.buckets.resize(index.saturating_add(1), TimeBucket::default());
-        }
-        if let Some(bucket) = self.buckets.get_mut(index) {
-            bucket.applied = bucket.applied.saturating_add(counts.applied);
-            bucket.failed = bucket.failed.saturating_add(counts.failed);
-            bucket.rejected = bucket.rejected.saturating_add(counts.rejected);
-            bucket.read = bucket.read.saturating_add(counts.read);
         }
     }
 
@@ -251,6 +235,15 @@ pub(super) fn curve(histogram: &LatencyHistogram) -> Vec<Value> {
         return Vec::new();
     }
     CURVE.iter().map(point).collect()
+}
+
+/// The bucket for the time `elapsed`, which is added if it is missing.
+fn bucket_at(buckets: &mut Vec<TimeBucket>, elapsed: Duration) -> &mut TimeBucket {
+    let index = usize::try_from(elapsed.as_millis() / BUCKET_MS).unwrap_or(usize::MAX);
+    // A timed run lasts at most an hour. Anything later is counted in the last bucket.
+    let index = index.min(60 * 60 * 10);
+    buckets.resize(buckets.len().max(index.saturating_add(1)), TimeBucket::default());
+    buckets.get_mut(index).expect("the buckets reach up to the index")
 }
 
 fn sum(counts: &CountsByCode) -> u64 {
