@@ -219,16 +219,14 @@ fn start(devnet: &Devnet, node: &DevnetNode, global: &GlobalArgs) -> Result<(), 
     let lock = devnet.lock()?;
     require_stopped(&node.files())?;
     let program = process::find_node_program()?;
-    let mut child = node.start(&program)?;
+    let child = node.start(&program)?;
     drop(lock);
     let timeout = global.timeout.unwrap_or(START_WAIT);
     let mut target_height = None;
-    up::wait_for(
-        devnet,
-        timeout,
-        (&program, std::slice::from_mut(&mut child)),
-        |overview| overview.is_responding(node.slot) && overview.has_caught_up(node.slot, &mut target_height),
-    )
+    let is_ready = |overview: &status::NetworkOverview| {
+        overview.is_responding(node.slot) && overview.has_caught_up(node.slot, &mut target_height)
+    };
+    up::poll(devnet, timeout, (&program, &mut [child]), false, is_ready).map(drop)
 }
 
 /// Starts one archive peer, and waits until it is on the ring.
@@ -237,12 +235,8 @@ fn start_peer(devnet: &Devnet, peer: &Companion, global: &GlobalArgs, output: Ou
     require_stopped(&peer.files())?;
     let child = peers::start(devnet, peer, &process::find_node_program()?)?;
     drop(lock);
-    peers::wait_for_ring(
-        devnet,
-        &mut [child],
-        (global, global.timeout.unwrap_or(START_WAIT)),
-        output,
-    )
+    let timeout = global.timeout.unwrap_or(START_WAIT);
+    peers::wait_for_ring(devnet, &mut [child], (global, timeout), output)
 }
 
 /// Restarts the feeder if it runs, so that it chooses a node again. A feeder does not fail over by itself.

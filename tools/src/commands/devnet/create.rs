@@ -6,11 +6,13 @@
 use std::ffi::OsStr;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_genesis::{NodeFile, development};
 use quipu_node::clock;
+use quipu_node::config::PUBLIC_FILE;
 use quipu_node::config::staging::Staging;
 
 use super::ports::ReservedPort;
@@ -18,9 +20,6 @@ use super::process;
 use crate::error::CliError;
 use crate::session::ledgers::DEVELOPMENT_NAME;
 use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE, passphrase};
-
-/// The public file of a node.
-const PUBLIC_FILE: &str = "node.pub.toml";
 
 /// Creates a network of `nodes` nodes in `dir`. Their ports stay reserved until the returned values are dropped.
 /// If it is a shard, `root` is the directory whose keys it shares, and it is named like `dir`.
@@ -94,20 +93,18 @@ fn init_node(
     let name = node_name(number);
     let (port, operations) = ports;
     let (node_dir, address) = (dir.join(&name), port.address().to_string());
-    let operations = operations.address().to_string();
-    let arguments: [&OsStr; 11] = [
-        "init".as_ref(),
-        "--dir".as_ref(),
-        node_dir.as_ref(),
-        "--name".as_ref(),
-        name.as_ref(),
-        "--address".as_ref(),
-        address.as_ref(),
-        "--listen".as_ref(),
-        address.as_ref(),
-        "--operations".as_ref(),
-        operations.as_ref(),
-    ];
-    process::run_node_command(program, &arguments)?;
+    let mut init = Command::new(program);
+    init.args(["init", "--name", &name, "--dir"]).arg(&node_dir);
+    init.args(["--address", &address, "--listen", &address]);
+    init.args(["--operations", &operations.address().to_string()]);
+    let output = process::without_input(&mut init).output();
+    let output = output.map_err(|error| CliError::file(program, "run", &error))?;
+    if !output.status.success() {
+        let text = format!(
+            "`quipu-node init` failed: {}",
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
+        return Err(CliError::general("node", text));
+    }
     Ok(NodeFile::read(&node_dir.join(PUBLIC_FILE))?)
 }

@@ -81,40 +81,17 @@ pub(super) fn find_node_program() -> Result<PathBuf, CliError> {
         .and_then(|exe| Some(exe.parent()?.join(PROGRAM)));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = std::env::split_paths(&path).map(|dir| dir.join(PROGRAM));
-    sibling
-        .into_iter()
-        .chain(on_path)
-        .find(|candidate| candidate.is_file())
-        .ok_or_else(|| {
-            CliError::general(
-                "no_program",
-                format!("{PROGRAM} was not found next to quipu or on the PATH"),
-            )
-            .hint(format!(
-                "build it with `cargo build --release`, or set {PROGRAM_PATH_VARIABLE} to its path"
-            ))
-        })
+    let found = sibling.into_iter().chain(on_path).find(|candidate| candidate.is_file());
+    found.ok_or_else(|| {
+        let text = format!("{PROGRAM} was not found next to quipu or on the PATH");
+        let hint = format!("build it with `cargo build --release`, or set {PROGRAM_PATH_VARIABLE} to its path");
+        CliError::general("no_program", text).hint(hint)
+    })
 }
 
-/// Runs a short `quipu-node` subcommand. If it fails, the error includes its standard error.
-pub(super) fn run_node_command(program: &Path, arguments: &[&std::ffi::OsStr]) -> Result<(), CliError> {
-    let output = Command::new(program)
-        .args(arguments)
-        .env_remove("QUIPU_NODE_PASSPHRASE")
-        .stdin(Stdio::null())
-        .output();
-    let output = output.map_err(|error| CliError::file(program, "run", &error))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let text = String::from_utf8_lossy(&output.stderr);
-    let subcommand = arguments
-        .first()
-        .map_or_else(String::new, |subcommand| subcommand.to_string_lossy().into_owned());
-    Err(CliError::general(
-        "node",
-        format!("`{PROGRAM} {subcommand}` failed: {}", text.trim()),
-    ))
+/// Keeps this program's standard input and a node's passphrase from a child.
+pub(super) fn without_input(command: &mut Command) -> &mut Command {
+    command.env_remove("QUIPU_NODE_PASSPHRASE").stdin(Stdio::null())
 }
 
 impl SpawnedNode {
@@ -127,9 +104,7 @@ impl SpawnedNode {
         let (out, err) = open().map_err(|error: std::io::Error| CliError::file(log, "open", &error))?;
         let log_start = out.metadata().map_or(0, |metadata| metadata.len());
         // Use a separate process group, so that Ctrl-C reaches only this program and the node can outlive it.
-        let process = command
-            .env_remove("QUIPU_NODE_PASSPHRASE")
-            .stdin(Stdio::null())
+        let process = without_input(command)
             .stdout(out)
             .stderr(err)
             .process_group(0)
@@ -167,37 +142,33 @@ impl SpawnedNode {
 
     /// Whether the node reported that its directory is locked by another process, which may be about to exit.
     pub(super) fn found_directory_in_use(&self) -> bool {
-        String::from_utf8_lossy(&self.recent_log()).contains("is in use by another process")
+        self.recent_log().contains("is in use by another process")
     }
 
     /// Whether the node reported that the network has removed it.
     pub(super) fn found_itself_removed(&self) -> bool {
-        String::from_utf8_lossy(&self.recent_log()).contains("this node was removed from the network")
+        self.recent_log().contains("this node was removed from the network")
     }
 
     /// The last 4 KiB of the log, without the output of earlier runs.
-    fn recent_log(&self) -> Vec<u8> {
+    fn recent_log(&self) -> String {
         let read = || {
             let mut log = fs::File::open(&self.log)?;
             let end = log.metadata()?.len();
             log.seek(SeekFrom::Start(self.log_start.max(end.saturating_sub(4096))))?;
             let mut bytes = Vec::new();
             log.take(4096).read_to_end(&mut bytes)?;
-            Ok(bytes)
+            Ok(String::from_utf8_lossy(&bytes).into_owned())
         };
-        read().unwrap_or_else(|_: std::io::Error| Vec::new())
+        read().unwrap_or_else(|_: std::io::Error| String::new())
     }
 }
 
-/// The last six lines of `bytes`, indented.
-fn tail(bytes: &[u8]) -> String {
-    let text = String::from_utf8_lossy(bytes);
+/// The last six lines of `text`, indented.
+fn tail(text: &str) -> String {
     let lines: Vec<&str> = text.lines().collect();
     let last = lines.get(lines.len().saturating_sub(6)..).unwrap_or_default();
-    last.iter()
-        .map(|line| format!("  {line}"))
-        .collect::<Vec<_>>()
-        .join("\n")
+    Vec::from_iter(last.iter().map(|line| format!("  {line}"))).join("\n")
 }
 
 impl NodeProcess {

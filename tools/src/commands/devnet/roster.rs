@@ -32,13 +32,8 @@ pub(super) fn find_nodes(
     current: &FetchedMembership,
 ) -> (Vec<DevnetNode>, Vec<DevnetNode>) {
     let (mut found, mut nodes) = (node_dirs(dir), Vec::<DevnetNode>::new());
-    let founder = |incarnation: Incarnation| {
-        genesis
-            .membership()
-            .nodes
-            .iter()
-            .find(|it| it.incarnation == incarnation)
-    };
+    let founders = &genesis.membership().nodes;
+    let founder = |incarnation: Incarnation| founders.iter().find(|it| it.incarnation == incarnation);
     for node in current.membership.nodes.iter().chain(&current.membership.outgoing) {
         let is_founder = founder(node.incarnation).is_some();
         let own = found
@@ -77,7 +72,7 @@ pub(super) async fn fetch_changed(
 ) -> Option<FetchedMembership> {
     let reader = client.reader(BLOCK_TIMEOUT).node(slot);
     let height = reader.block(executed).await.ok()?.block().header().membership;
-    if height <= devnet.current.block.header().height {
+    if height <= devnet.current.height() {
         return None;
     }
     let later = FetchedMembership::from_block(reader.block(height).await.ok()?.block().clone()).ok()?;
@@ -111,8 +106,8 @@ pub(crate) fn follow_change(files: &[PathBuf], replaced: Option<&str>, global: &
         super::restart_feeder(&devnet)
     };
     if let Err(CliError { message, .. }) = follow() {
-        output.note(format_args!(
-            "warning: the change is not recorded in {}: {message}",
+        output.warn(format_args!(
+            "the change is not recorded in {}: {message}",
             dir.display()
         ));
     }

@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quipu_client::linked::Ledger;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_ledger::operation::Namespace;
@@ -59,22 +60,9 @@ pub(super) fn found(root: &Path, global: &GlobalArgs, output: Output) -> Result<
     let global = &global.for_ledger(&first);
     let opened = LedgerArgs::from(IdentityArgs { key }).with_ledgers(&dirs);
     opened.run(global, SUBMIT_TIMEOUT, async |ledgers| {
-        let ring = Ring::new(
-            ledgers
-                .known()
-                .iter()
-                .map(quipu_client::linked::Ledger::network)
-                .collect(),
-        );
-        let namespace = Namespace::new("default")?;
-        let plan = plan_ring(
-            (ledgers, &ring.ledgers),
-            (&namespace, &ring),
-            http_urls(&dirs),
-            global,
-            output,
-        )
-        .await?;
+        let ring = Ring::new(ledgers.known().iter().map(Ledger::network).collect());
+        let (namespace, urls) = (Namespace::new("default")?, http_urls(&dirs));
+        let plan = plan_ring((ledgers, &ring.ledgers), (&namespace, &ring), urls, global, output).await?;
         ActionArgs::development()
             .request(plan, &[root.to_owned()], global, output)
             .await

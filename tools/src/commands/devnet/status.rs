@@ -8,7 +8,9 @@ use std::time::Duration;
 use comfy_table::Table;
 use futures_util::future::try_join_all;
 use quipu_client::Client;
-use quipu_client::protocol::{ClockStatus, DiskStatus, LinkTable, MisbehavingNode, NodeStatus, SyncProgress};
+use quipu_client::protocol::{
+    ClockStatus, DiskStatus, LinkTable, MisbehavingNode, NodeStatus, OrderingEngine, SyncProgress,
+};
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Node;
@@ -25,7 +27,7 @@ use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{pick, with_fields};
-use crate::output::table::table;
+use crate::output::table::{or_dash, table};
 use crate::rpc::connectivity::{Connectivity, Probe, probe};
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::recoveries;
@@ -95,7 +97,7 @@ pub(super) fn show(devnet: &Devnet, output: Output) -> Result<(), CliError> {
     let session = devnet.session()?;
     NetworkOverview::from_devnet(devnet)?
         .query_membership(&session, output)?
-        .write(output)
+        .write("", output)
 }
 
 /// Prints the status of each shard of a development network.
@@ -120,9 +122,9 @@ pub(super) fn show_after_stop(devnet: &Devnet, output: Output) -> Result<(), Cli
     let mut overview = NetworkOverview::from_devnet(devnet)?;
     if overview.nodes.iter().all(|node| node.pid.is_none()) {
         let session = devnet.session()?;
-        session.run(overview.query_nodes(&session.client))?;
+        session.run(overview.query_nodes(&session.client, None))?;
         if overview.nodes.iter().all(|node| node.status.is_none()) {
-            return overview.write(output);
+            return overview.write("", output);
         }
     }
     show(devnet, output)
@@ -171,10 +173,10 @@ impl NetworkOverview {
             let timeout = session.timeout.unwrap_or(STATUS_TIMEOUT);
             let (membership, client) = FetchedMembership::read_or_genesis(session, timeout).await?;
             for failure in client.resolve_names().await {
-                output.note(format_args!("warning: {failure}"));
+                output.warn(failure);
             }
             self.add_remote(&membership.nodes);
-            let result = self.query_nodes_within(&client, session.timeout).await;
+            let result = self.query_nodes(&client, session.timeout).await;
             // Forced recoveries qualify the certified heights. They are omitted if no node responds.
             let reader = client.reader(timeout);
             if let Ok(last) = reader.last_block().await {
@@ -186,12 +188,8 @@ impl NetworkOverview {
     }
 
     /// Queries all nodes concurrently, also those without a known process: a service manager or a container may be
-    /// running them.
-    pub(super) async fn query_nodes(&mut self, client: &Client) -> Result<(), CliError> {
-        self.query_nodes_within(client, None).await
-    }
-
-    async fn query_nodes_within(&mut self, client: &Client, timeout: Option<Duration>) -> Result<(), CliError> {
+    /// running them. `timeout` replaces the default of each request.
+    pub(super) async fn query_nodes(&mut self, client: &Client, timeout: Option<Duration>) -> Result<(), CliError> {
         let probes = self.nodes.iter_mut().map(async |node| {
             let default = match (&node.local, node.pid) {
                 (Some(_), None) => STOPPED_NODE_TIMEOUT,
@@ -255,8 +253,10 @@ impl NetworkOverview {
             .is_some_and(|status| status.leader.is_some() && status.executed.height >= target_height)
     }
 
-    pub(super) fn write(&self, output: Output) -> Result<(), CliError> {
-        self.write_with("", output)
+    /// Prints the status. In the text, `details` follows the table.
+    fn write(&self, details: &str, output: Output) -> Result<(), CliError> {
+        let (json, text) = self.describe(details);
+        output.data(&json, text)
     }
 
     /// Like [`Self::write`], with the links and the protocol levels in the text too.
@@ -266,20 +266,13 @@ impl NetworkOverview {
         let nodes = nodes.map(|node| format!("{} {}", node.name, text(node.levels.map(|levels| levels.highest))));
         let (chain, nodes) = (text(self.level()), Vec::from_iter(nodes).join(", "));
         let links = self.connectivity().text();
-        self.write_with(
-            &format!("{links}\nprotocol level {chain}; highest level of each node: {nodes}"),
-            output,
-        )
+        let details = format!("{links}\nprotocol level {chain}; highest level of each node: {nodes}");
+        self.write(&details, output)
     }
 
     /// The chain's level. It only rises, so the node that is furthest ahead knows it best.
     fn level(&self) -> Option<Level> {
         self.nodes.iter().filter_map(|node| Some(node.levels?.chain)).max()
-    }
-
-    fn write_with(&self, details: &str, output: Output) -> Result<(), CliError> {
-        let (json, text) = self.describe(details);
-        output.data(&json, text)
     }
 
     fn describe(&self, details: &str) -> (Value, String) {
@@ -337,22 +330,19 @@ impl NetworkOverview {
             "http",
         ]);
         for node in &self.nodes {
-            let of = |field: fn(&NodeStatus) -> String| node.status.as_ref().map_or_else(|| "-".to_owned(), field);
+            let of = |field: fn(&NodeStatus) -> String| or_dash(node.status.as_ref().map(field));
             rows.add_row([
                 node.name.clone(),
                 node.role_with_notes(),
-                connectivity
-                    .engine(node.slot)
-                    .map_or("-", |engine| engine.name())
-                    .to_owned(),
+                or_dash(connectivity.engine(node.slot).map(OrderingEngine::name)),
                 of(|status| status.term.to_string()),
                 of(|status| status.tip.height.to_string()),
                 of(|status| status.executed.height.to_string()),
                 of(|status| status.certified.to_string()),
                 of(|status| status.tip.hash.to_string().chars().take(16).collect()),
-                node.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()),
+                or_dash(node.pid),
                 node.address.clone(),
-                node.http_url().unwrap_or_else(|| "-".to_owned()),
+                or_dash(node.http_url()),
             ]);
         }
         format!("network {}\n{}", self.network, rows.trim_fmt())
@@ -388,15 +378,14 @@ impl NodeOverview {
         }
     }
 
+    fn sync_progress(&self) -> Option<SyncProgress> {
+        self.status.as_ref()?.arriving
+    }
+
     /// The node's role, followed by any problems and its sync progress.
     fn role_with_notes(&self) -> String {
         let mut notes = self.status.as_ref().map(not_ready_reasons).unwrap_or_default();
-        notes.extend(
-            self.status
-                .as_ref()
-                .and_then(|status| status.arriving)
-                .map(sync_progress_text),
-        );
+        notes.extend(self.sync_progress().map(sync_progress_text));
         if notes.is_empty() {
             return self.role().to_owned();
         }
@@ -415,7 +404,7 @@ impl NodeOverview {
             "state_digest": of(|status| status.executed.state_digest.to_string()),
             "not_ready": self.status.as_ref().map(not_ready_reasons),
             "disk": self.status.as_ref().map(|status| disk_json(&status.disk)),
-            "arriving": self.status.as_ref().and_then(|status| status.arriving).map(sync_progress_json),
+            "arriving": self.sync_progress().map(sync_progress_json),
             "accused": self.status.as_ref().map(|status| Vec::from_iter(status.accused.iter().map(misbehaviour_json))),
             "http": self.http_url(),
             "quic": self.address,
@@ -478,26 +467,11 @@ mod tests {
     use quipu_client::protocol::SyncPhase;
 
     use super::*;
+    use crate::rpc::connectivity::tests::node_status;
 
     fn state(disk: DiskStatus, clock: ClockStatus) -> NodeOverview {
-        let status = NodeStatus {
-            network: Default::default(),
-            slot: Slot(2),
-            name: "node2".to_owned(),
-            role: "follower".to_owned(),
-            term: Default::default(),
-            leader: Some(Slot(1)),
-            tip: Default::default(),
-            commit: Height(7),
-            executed: Default::default(),
-            waiting: 0,
-            version: "0".to_owned(),
-            disk,
-            clock,
-            certified: Height(6),
-            arriving: None,
-            accused: Vec::new(),
-        };
+        let mut status = node_status(2, "follower", 7);
+        (status.disk, status.clock) = (disk, clock);
         NodeOverview {
             status: Some(status),
             ..NodeOverview::new(Slot(2), "node2", "127.0.0.1:7000")

@@ -170,13 +170,8 @@ impl Up {
             children.extend(started);
             outdated.extend(reconfigured);
             let spinner = Progress::spinner(output, "starting");
-            let failure = match poll(
-                &devnet,
-                timeout,
-                (&program, &mut children),
-                !is_new,
-                NetworkOverview::has_leader,
-            ) {
+            let spawned = (program.as_path(), children.as_mut_slice());
+            let failure = match poll(&devnet, timeout, spawned, !is_new, NetworkOverview::has_leader) {
                 Ok(None) => break devnet,
                 Ok(Some(changed)) => {
                     roster::record(&devnet, &changed)?;
@@ -208,7 +203,7 @@ impl Up {
                 // The ledger does not depend on its witnesses, nor they on each other.
                 match daemon.start_witness(&devnet, timeout) {
                     Ok(child) => children.extend(child),
-                    Err(error) => output.note(format_args!("warning: {}", error.message)),
+                    Err(error) => output.warn(&error.message),
                 }
             }
             Ok(())
@@ -326,7 +321,7 @@ fn start_peers(
 /// The nodes that do not run `engine`.
 fn with_other_engine(devnet: &Devnet, engine: OrderingEngine) -> Result<Vec<Restart>, CliError> {
     let (session, mut overview) = (devnet.session()?, NetworkOverview::from_devnet(devnet)?);
-    session.run(overview.query_nodes(&session.client))?;
+    session.run(overview.query_nodes(&session.client, None))?;
     let running = overview.connectivity();
     let slots = devnet.nodes.iter().map(|node| node.slot);
     let others = slots.filter(|slot| running.engine(*slot) != Some(engine));
@@ -350,23 +345,14 @@ fn restart(
         output.note(format_args!("restarting {} with {}", node.name, changes.join(" and ")));
         super::stop(devnet, &node.files(), false)?;
         super::start(devnet, node, global)?;
-        wait_for(devnet, timeout, (program, &mut []), NetworkOverview::has_leader)?;
+        poll(devnet, timeout, (program, &mut []), false, NetworkOverview::has_leader)?;
     }
     Ok(())
 }
 
-/// Polls the nodes until `condition` is true. Fails if a child exits or `timeout` elapses.
-pub(super) fn wait_for(
-    devnet: &Devnet,
-    timeout: Duration,
-    spawned: (&Path, &mut [SpawnedNode]),
-    condition: impl FnMut(&NetworkOverview) -> bool,
-) -> Result<(), CliError> {
-    poll(devnet, timeout, spawned, false, condition).map(drop)
-}
-
-/// Like [`wait_for`]. With `follows_changes`, it returns a membership as soon as a node reports one with other nodes.
-fn poll(
+/// Polls the nodes until `condition` is true. Fails if a child exits or `timeout` elapses. With `follows_changes`, it
+/// returns a membership as soon as a node reports one with other nodes.
+pub(super) fn poll(
     devnet: &Devnet,
     timeout: Duration,
     (program, children): (&Path, &mut [SpawnedNode]),
@@ -396,7 +382,7 @@ fn poll(
             }
             let mut overview = NetworkOverview::from_devnet(devnet)?;
             overview.add_remote(&devnet.current.membership.nodes);
-            overview.query_nodes(&session.client).await?;
+            overview.query_nodes(&session.client, None).await?;
             if let Some(source) = overview.most_advanced().filter(|_| follows_changes)
                 && let Some(changed) = roster::fetch_changed(devnet, &session.client, source).await
             {
@@ -420,12 +406,8 @@ async fn wait_for_signal(mut children: Vec<SpawnedNode>, output: Output) -> Resu
     let (shutdown, mut hangup) = (Shutdown::listen()?, signal(SignalKind::hangup())?);
     let report_exits = async {
         while tokio::time::timeout(EXIT_CHECK_INTERVAL, hangup.recv()).await.is_err() {
-            children.retain_mut(|child| {
-                child
-                    .exit_error()
-                    .inspect(|error| output.note(&error.message))
-                    .is_none()
-            });
+            let report = |error: &CliError| output.note(&error.message);
+            children.retain_mut(|child| child.exit_error().inspect(report).is_none());
         }
     };
     shutdown.run_until(report_exits).await;
