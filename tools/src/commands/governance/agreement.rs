@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quipu_client::protocol::LinkTable;
 use quipu_genesis::text::write_lifetime;
 use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
@@ -39,29 +40,14 @@ pub(crate) fn access(shards: &ShardSet) -> Vec<String> {
     });
     for name in shards.rings.keys() {
         let holders = shards.responding().filter(|shard| shard.parts.contains_key(name));
-        let differences = compare(holders.clone(), |shard| {
-            namespace_setting(shard, name)
-                .into_iter()
-                .chain(rule_settings(shard, name))
-                .collect()
-        });
-        lines.extend(differences);
+        lines.extend(compare(holders.clone(), |shard| namespace_settings(shard, name)));
         // The same writers give other rights to a member whose organisation differs.
         if lines.is_empty() {
             lines = compare(holders, |shard| {
                 let membership = &shard.current.membership;
-                let writers = membership
-                    .members
-                    .iter()
-                    .filter(|member| membership.may_write(member, name));
-                writers
-                    .map(|member| {
-                        (
-                            format!("the right of {} to write in {name}", member.name),
-                            "granted".to_owned(),
-                        )
-                    })
-                    .collect()
+                let writers = membership.members.iter().filter(|it| membership.may_write(it, name));
+                let rights = writers.map(|member| format!("the right of {} to write in {name}", member.name));
+                rights.map(|right| (right, "granted".to_owned())).collect()
             });
         }
     }
@@ -78,23 +64,21 @@ pub(crate) fn administration(shards: &ShardSet) -> Vec<String> {
             .namespaces
             .iter()
             .filter(|it| !shards.rings.contains_key(&it.name));
-        let unsharded = unsharded.flat_map(|it| {
-            namespace_setting(shard, &it.name)
-                .into_iter()
-                .chain(rule_settings(shard, &it.name))
-        });
+        let unsharded = unsharded.flat_map(|it| namespace_settings(shard, &it.name));
         let approvals = ("approvals".to_owned(), membership.parameters.approvals.to_string());
         organisations.chain(unsharded).chain([approvals]).collect()
     })
 }
 
-fn namespace_setting(shard: &Shard, name: &Namespace) -> Option<(String, String)> {
-    let writers = writers_text(&shard.current.membership.rights(name)?.writers);
-    let policy = shard.governance.policy(name).map_or("none", Policy::name);
-    Some((
-        format!("namespace {name}"),
-        format!("writers {writers} and policy {policy}"),
-    ))
+/// The writers, the policy and the rules of a namespace.
+fn namespace_settings(shard: &Shard, name: &Namespace) -> Settings {
+    let mut settings = rule_settings(shard, name);
+    if let Some(rights) = shard.current.membership.rights(name) {
+        let policy = shard.governance.policy(name).map_or("none", Policy::name);
+        let value = format!("writers {} and policy {policy}", writers_text(&rights.writers));
+        settings.insert(format!("namespace {name}"), value);
+    }
+    settings
 }
 
 /// A setting for each rule of a namespace, with its place in the list.
@@ -120,32 +104,18 @@ pub(crate) async fn engines(shards: &ShardSet) -> Vec<String> {
     let read = async |shard: &Shard| {
         let nodes = shard.current.membership.nodes.iter();
         let tables = join_all(nodes.map(|node| shard.session.client.node_links(node.slot, ENGINE_TIMEOUT))).await;
-        let nodes = tables
-            .iter()
-            .flatten()
-            .flat_map(quipu_client::protocol::LinkTable::nodes);
-        let engines = BTreeSet::from_iter(nodes.map(|node| node.engine.name()));
-        (shard.network(), Vec::from_iter(engines).join(" and "))
+        let nodes = tables.iter().flatten().flat_map(LinkTable::nodes);
+        let engines = Vec::from_iter(BTreeSet::from_iter(nodes.map(|node| node.engine.name())));
+        (!engines.is_empty()).then(|| Settings::from([("engine".to_owned(), engines.join(" and "))]))
     };
-    let mut engines = BTreeMap::from_iter(join_all(shards.responding().map(read)).await);
-    engines.retain(|_, names| !names.is_empty());
-    compare(
-        shards
-            .responding()
-            .filter(|shard| engines.contains_key(&shard.network())),
-        |shard| {
-            Settings::from_iter(
-                engines
-                    .get(&shard.network())
-                    .map(|names| ("engine".to_owned(), names.clone())),
-            )
-        },
-    )
+    let read = shards.responding().zip(join_all(shards.responding().map(read)).await);
+    let known = read.filter_map(|(shard, settings)| Some((shard, settings?)));
+    differences(&Vec::from_iter(known))
 }
 
 /// Differences in the rings that the current shards have approved.
 pub(crate) fn rings(shards: &ShardSet) -> Vec<String> {
-    let differences = shards.rings.iter().flat_map(|(name, ring)| {
+    let lines = shards.rings.iter().flat_map(|(name, ring)| {
         let current = shards
             .responding()
             .filter(|shard| ring.ledgers.contains(&shard.network()));
@@ -154,7 +124,7 @@ pub(crate) fn rings(shards: &ShardSet) -> Vec<String> {
             Settings::from_iter(epoch.map(|epoch| (format!("ring of {name}"), epoch)))
         })
     });
-    differences.collect()
+    lines.collect()
 }
 
 /// Buckets that two shards serve, or that none has. The shards are read at different times, so a move that is running
@@ -212,25 +182,24 @@ pub(crate) fn warnings(shards: &ShardSet) -> Vec<String> {
     as_warnings(shards, [access(shards), administration(shards)].concat())
 }
 
-fn as_warnings(shards: &ShardSet, differences: Vec<String>) -> Vec<String> {
-    differences
-        .into_iter()
-        .map(|line| format!("the shards differ in {line}"))
-        .chain(missing(shards))
-        .collect()
+fn as_warnings(shards: &ShardSet, lines: Vec<String>) -> Vec<String> {
+    let warnings = lines.into_iter().map(|line| format!("the shards differ in {line}"));
+    warnings.chain(missing(shards)).collect()
 }
 
 /// One line for each setting that does not have the same value on all shards.
 fn compare<'s>(shards: impl Iterator<Item = &'s Shard>, settings: impl Fn(&'s Shard) -> Settings) -> Vec<String> {
-    let shards = Vec::from_iter(shards.map(|shard| (shard.name.as_str(), settings(shard))));
+    differences(&Vec::from_iter(shards.map(|shard| (shard, settings(shard)))))
+}
+
+/// Like [`compare`], for settings that have been read.
+fn differences(shards: &[(&Shard, Settings)]) -> Vec<String> {
     let mut lines = Vec::new();
     for setting in BTreeSet::from_iter(shards.iter().flat_map(|(_, settings)| settings.keys())) {
         let mut values: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (name, settings) in &shards {
-            values
-                .entry(settings.get(setting).map_or("absent", String::as_str))
-                .or_default()
-                .push(name);
+        for (shard, settings) in shards {
+            let value = settings.get(setting).map_or("absent", String::as_str);
+            values.entry(value).or_default().push(&shard.name);
         }
         if values.len() > 1 {
             let values = values

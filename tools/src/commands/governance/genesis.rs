@@ -13,6 +13,7 @@ use quipu_genesis::{GenesisDiagnostic, GenesisDocument, ceremony};
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use serde_json::{Value, json};
 
+use super::reconfigure::administered_by;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
@@ -84,13 +85,8 @@ impl Sign {
             return Err(CliError::general("not_signed", text).hint("create the genesis again without that namespace"));
         }
         let key = keys::load_signer(global, &self.key)?;
-        let organisations = &document.membership.organisations;
-        let key_owner = || organisations.iter().find(|entry| entry.key == key.public());
-        let Some(organisation) = self
-            .organisation
-            .clone()
-            .or_else(|| key_owner().map(|entry| entry.name.clone()))
-        else {
+        let key_owner = || administered_by(&document.membership, &key.public()).map(str::to_owned);
+        let Some(organisation) = self.organisation.clone().or_else(key_owner) else {
             let text = format!(
                 "not signed: no organisation in {} has the key {}",
                 self.file.display(),
@@ -100,24 +96,17 @@ impl Sign {
                 .hint("pass the key file of an organisation's administrator with --key"));
         };
         let network = network_id(&document);
-        keys::announce(&key, output, || {
-            format!("the genesis of network {}", network.as_deref().unwrap_or("?"))
-        });
+        let id = network.as_deref().unwrap_or("?");
+        keys::announce(&key, output, || format!("the genesis of network {id}"));
         ceremony::sign_with(&mut document, &organisation, &key)?;
         document.replace(&self.file)?;
         let missing = missing_signers(&document);
-        let text = if missing.is_empty() {
-            format!(
-                "{organisation} has signed network {}; the genesis is complete",
-                network.as_deref().unwrap_or("?")
-            )
+        let progress = if missing.is_empty() {
+            "the genesis is complete".to_owned()
         } else {
-            let missing = missing.join(", ");
-            format!(
-                "{organisation} has signed network {}; missing: {missing}",
-                network.as_deref().unwrap_or("?")
-            )
+            format!("missing: {}", missing.join(", "))
         };
+        let text = format!("{organisation} has signed network {id}; {progress}");
         let json = json!({"organisation": organisation, "network": network, "missing": missing});
         output.data(&json, text)
     }
@@ -130,28 +119,16 @@ impl Check {
         let network = network_id(&document);
         let list: Vec<Value> = findings.iter().map(finding_json).collect();
         let json = json!({"ok": findings.is_empty(), "network": network, "findings": list});
-        if findings.is_empty() {
-            let text = format!(
-                "complete: network {} \"{}\"",
-                network.unwrap_or_default(),
-                document.name
-            );
-            return output.data(&json, text);
-        }
+        let Some(first) = findings.first() else {
+            let (network, name) = (network.unwrap_or_default(), &document.name);
+            return output.data(&json, format!("complete: network {network} \"{name}\""));
+        };
         let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
         output.data(&json, lines.join("\n"))?;
-        let count = findings.len();
-        let text = format!(
-            "{}: {count} problem(s) found; the first: {}",
-            self.file.display(),
-            first_line(&lines)
-        );
+        let (file, count) = (self.file.display(), findings.len());
+        let text = format!("{file}: {count} problem(s) found; the first: {first}");
         Err(CliError::verification("incomplete", text))
     }
-}
-
-fn first_line(lines: &[String]) -> &str {
-    lines.first().map_or("", String::as_str)
 }
 
 fn finding_json(finding: &GenesisDiagnostic) -> Value {

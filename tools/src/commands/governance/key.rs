@@ -65,17 +65,9 @@ impl KeyCommand {
 
 impl Generate {
     fn run(&self, output: Output) -> Result<(), CliError> {
-        let passphrase = if self.encrypt {
-            Some(passphrase::new_passphrase()?)
-        } else {
-            None
-        };
+        let passphrase = self.encrypt.then(passphrase::new_passphrase).transpose()?;
         let key = SecretKey::generate()?;
-        key_file::write(
-            &self.file,
-            &key,
-            passphrase.as_ref().map(|passphrase| passphrase.as_str()),
-        )?;
+        key_file::write(&self.file, &key, passphrase.as_deref().map(String::as_str))?;
         let json = json!({"public": key.public().to_string(), "file": self.file, "encrypted": self.encrypt});
         output.data(&json, key.public())
     }

@@ -42,17 +42,13 @@ pub(crate) async fn describe(
     let provable = session.require_state_proofs();
     provable.map_err(|error| error.context(format_args!("ledger '{name}' cannot be linked")))?;
     let block = certified_membership(&session, ledger, output).await?;
-    let nodes = block
-        .membership()
-        .iter()
-        .flat_map(|membership| &membership.nodes)
-        .map(|node| (node.key, node.address.clone()))
-        .collect();
+    let nodes = block.membership().into_iter().flat_map(|membership| &membership.nodes);
+    let nodes = nodes.map(|node| (node.key, node.address.clone())).collect();
     let genesis =
         Some(GenesisDocument::of(&ledger.genesis).to_toml()).filter(|text| text.len() <= MAX_CONTACT_GENESIS_BYTES);
     if genesis.is_none() {
-        output.note(format_args!(
-            "warning: the genesis of '{name}' is too large for a link, so clients need --ledger"
+        output.warn(format_args!(
+            "the genesis of '{name}' is too large for a link, so clients need --ledger"
         ));
     }
     let contact = Contact {
@@ -65,13 +61,11 @@ pub(crate) async fn describe(
 }
 
 fn checked_urls(urls: &[String]) -> Result<Vec<String>, CliError> {
-    let error = || {
-        CliError::usage(format!(
-            "a link has at most {MAX_NODES} URLs, but {} were given",
-            urls.len()
-        ))
-    };
-    (urls.len() <= MAX_NODES).then(|| urls.to_vec()).ok_or_else(error)
+    if urls.len() > MAX_NODES {
+        let text = format!("a link has at most {MAX_NODES} URLs, but {} were given", urls.len());
+        return Err(CliError::usage(text));
+    }
+    Ok(urls.to_vec())
 }
 
 async fn certified_membership(session: &Session, ledger: &Ledger, output: Output) -> Result<Block, CliError> {
@@ -91,8 +85,8 @@ async fn certified_membership(session: &Session, ledger: &Ledger, output: Output
     let certified = certified.map_err(|error| invalid(&error))?;
     if !certified.recoveries.is_empty() {
         let name = &ledger.name;
-        output.note(format_args!(
-            "warning: '{name}' has had a forced recovery, which may have dropped certified blocks"
+        output.warn(format_args!(
+            "'{name}' has had a forced recovery, which may have dropped certified blocks"
         ));
     }
     match ledger.reader().block(certified.in_force.height).await {
@@ -138,23 +132,13 @@ pub(crate) async fn plan_ring(
             urls.entry(*network).or_insert_with(|| contact.urls.clone());
         }
         let policy = ledger.governance().await?.policy(namespace);
-        let is_listed = ledger
-            .client
-            .membership(ledger.timeout)
-            .await?
-            .rights(namespace)
-            .is_some();
+        let membership = ledger.client.membership(ledger.timeout).await?;
+        let is_listed = membership.rights(namespace).is_some();
         // A shard that is added later inherits the namespace with its policy.
         let inherits = ring.epoch > 1 && !is_listed;
         policies.extend((!inherits || policy.is_some()).then_some(policy));
-        check_joinable(
-            &ledger,
-            (namespace, is_listed || inherits),
-            ring,
-            current.as_ref(),
-            &policies,
-        )
-        .await?;
+        let exists = is_listed || inherits;
+        check_joinable(&ledger, (namespace, exists), ring, current.as_ref(), &policies).await?;
         states.push((ledger, contacts, current));
     }
     let joining = states.iter().map(|(ledger, _, current)| (ledger, current.is_none()));

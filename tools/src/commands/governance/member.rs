@@ -242,19 +242,21 @@ impl SetRoles {
     }
 }
 
+/// A row for each member, in the membership's order.
+pub(super) fn members_table(membership: &Membership) -> Table {
+    let mut rows = table(&["member", "organisation", "roles", "key"]);
+    for member in &membership.members {
+        let (roles, key) = (member.roles.join(","), member.key.to_string());
+        rows.add_row([&member.name, &member.organisation, &roles, &key].map(|cell| printable(cell)));
+    }
+    rows
+}
+
 fn list(global: &GlobalArgs, identity: &IdentityArgs, output: Output) -> Result<(), CliError> {
     let FetchedMembership { block, mut membership } = FetchedMembership::fetch(global, identity)?;
     membership.members.sort_by(|left, right| left.name.cmp(&right.name));
     let height = block.header().height;
-    let mut rows: Table = table(&["member", "organisation", "roles", "key"]);
-    for member in &membership.members {
-        rows.add_row([
-            printable(&member.name),
-            printable(&member.organisation),
-            printable(&member.roles.join(",")),
-            member.key.to_string(),
-        ]);
-    }
+    let rows = members_table(&membership);
     let members = Vec::from_iter(membership.members.iter().map(MemberView::from));
     let json = json!({"height": height.to_string(), "members": members});
     output.data(&json, format!("membership block {height}\n{}", rows.trim_fmt()))

@@ -20,7 +20,7 @@ use crate::output::format::{read_namespace, with_fields};
 use crate::output::table::table;
 use crate::rpc::levels::{has_controls, read_governance};
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{READ_TIMEOUT, Session};
+use crate::session::Session;
 
 /// Manage namespaces and who may write to them: list, add, set writers, remove.
 #[derive(Debug, Subcommand)]
@@ -106,7 +106,7 @@ impl NamespaceCommand {
             Self::Show(Show { name, identity }) => list(global, identity, Some(name), output),
             Self::Add(add) => add.run(global, output),
             Self::AllowControls(NamespaceChange { name, asking }) => {
-                let (goal, timeout) = (Goal::Controls(name.clone()), global.timeout.unwrap_or(READ_TIMEOUT));
+                let (goal, timeout) = (Goal::Controls(name.clone()), global.read_timeout());
                 asking.request(global, output, Some(&goal), async |membership, context| {
                     if context.client.policy(name, timeout).await? == Some(Policy::Assets) {
                         return Ok(Vec::new());
@@ -138,10 +138,7 @@ impl NamespaceCommand {
                     }
                     find(membership, name)?;
                     membership.namespaces.retain(|listed| listed.name != *name);
-                    let policy = context
-                        .client
-                        .policy(name, global.timeout.unwrap_or(READ_TIMEOUT))
-                        .await?;
+                    let policy = context.client.policy(name, global.read_timeout()).await?;
                     Ok(Vec::from_iter(policy.map(|policy| policy_stays(name, policy))))
                 })
             }
@@ -161,7 +158,7 @@ impl Add {
         if goal.is_some() {
             require_policy_name(name)?;
         }
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = global.read_timeout();
         asking.request(global, output, goal.as_ref(), async |membership, context| {
             let policy = context.client.policy(name, timeout).await?;
             if let Ok(listed) = find(membership, name) {
@@ -277,7 +274,7 @@ pub(crate) fn require_grantees(membership: &mut Membership, writers: &[Grant]) -
 
 /// Prints all namespaces, or the one called `only`.
 fn list(global: &GlobalArgs, identity: &IdentityArgs, only: Option<&Name>, output: Output) -> Result<(), CliError> {
-    let (session, timeout) = (Session::open(global, identity)?, global.timeout.unwrap_or(READ_TIMEOUT));
+    let (session, timeout) = (Session::open(global, identity)?, global.read_timeout());
     let (current, governance, controlled) = session.run(async {
         let current = FetchedMembership::read(&session.client, timeout).await?;
         let governance = read_governance(&session.client, &current, timeout).await?;
@@ -289,7 +286,7 @@ fn list(global: &GlobalArgs, identity: &IdentityArgs, only: Option<&Name>, outpu
         }
         Ok((current, governance, controlled))
     })?;
-    let height = current.block.header().height;
+    let height = current.height();
     let policy = |name: &Name| governance.policy(name).map(Policy::name);
     let json = |name: &Name| {
         let rights = current.membership.rights(name);
@@ -304,11 +301,9 @@ fn list(global: &GlobalArgs, identity: &IdentityArgs, only: Option<&Name>, outpu
     }
     // Without policies, the table has no column for them.
     let has_policies = only.is_some() || !governance.policies.is_empty();
-    let mut rows = table(&Vec::from_iter(
-        ["namespace", "who may write"]
-            .into_iter()
-            .chain(has_policies.then_some("policy")),
-    ));
+    let mut header = vec!["namespace", "who may write"];
+    header.extend(has_policies.then_some("policy"));
+    let mut rows = table(&header);
     for name in namespaces.iter().chain(&removed) {
         let rights = current.membership.rights(name);
         let writers = rights.map_or_else(

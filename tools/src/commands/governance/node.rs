@@ -19,7 +19,7 @@ use crate::output::Output;
 use crate::output::json::node_json;
 use crate::output::table::table;
 use crate::rpc::membership::FetchedMembership;
-use crate::session::{READ_TIMEOUT, Session, unexpected_response};
+use crate::session::{Session, unexpected_response};
 
 /// Manage nodes: list, add, promote, remove, rotate keys, transfer leadership.
 #[derive(Debug, Subcommand)]
@@ -202,14 +202,9 @@ fn list(global: &GlobalArgs, identity: &IdentityArgs, output: Output) -> Result<
     let height = block.header().height;
     let mut rows: Table = table(&["node", "slot", "role", "organisation", "address", "key"]);
     for node in &membership.nodes {
-        rows.add_row([
-            node.name.clone(),
-            node.slot.to_string(),
-            write_node_role(node.role).to_owned(),
-            node.organisation.clone(),
-            node.address.clone(),
-            node.key.to_string(),
-        ]);
+        let (slot, key) = (node.slot.to_string(), node.key.to_string());
+        let role = write_node_role(node.role);
+        rows.add_row([&node.name, &slot, role, &node.organisation, &node.address, &key]);
     }
     let under_way = if leaving.is_empty() {
         ""
@@ -230,7 +225,7 @@ impl Transfer {
         let key = key.ok_or_else(|| CliError::usage("a leadership transfer needs an administrator's key"))?;
         // The node authorises the request by the key of the connection.
         let session = Session::with_key(&global.without_connect_key(), key)?;
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = global.read_timeout();
         session.run(async {
             let mut current = FetchedMembership::read(&session.client, timeout).await?;
             let to = match &self.name {

@@ -143,7 +143,7 @@ impl Add {
     }
 }
 
-fn has_organisation(name: &str) -> impl Fn(&Membership) -> bool {
+pub(super) fn has_organisation(name: &str) -> impl Fn(&Membership) -> bool {
     move |membership| membership.organisations.iter().any(|listed| listed.name == name)
 }
 

@@ -44,7 +44,7 @@ pub(crate) use self::inherit::Inheritance;
 pub(crate) use self::names::{ReuseArgs, check_names};
 pub(crate) use self::shared::{EditContext, SharedChangeArgs};
 pub(crate) use self::summary::{DescribeRequest, RequestSummary, request_file_header};
-pub(crate) use self::validation::{key_holder, refuse_system_namespace, require_unused_key};
+pub(crate) use self::validation::{administered_by, key_holder, refuse_system_namespace, require_unused_key};
 use self::validation::{normalise, validate};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
@@ -82,7 +82,7 @@ pub(crate) struct ChangeArgs {
 }
 
 /// The administrators who approve with this command.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ApprovalArgs {
     /// Key file or agent:KEY of an approving administrator; repeat for each one (default for a development network: its
     /// administrator.key).
@@ -114,9 +114,7 @@ impl ChangeArgs {
     /// The options with which a development network's administrator approves a change and sends it at once.
     pub(crate) fn development(identity: &IdentityArgs) -> Self {
         Self {
-            approving: ApprovalArgs {
-                administrators: Vec::new(),
-            },
+            approving: ApprovalArgs::default(),
             sign: None,
             expires_in: Duration::from_secs(3_600),
             identity: identity.clone(),
@@ -208,10 +206,8 @@ impl ChangeArgs {
             if let Some(mut file) = self.sign.clone() {
                 file.as_mut_os_string().push(suffix);
                 write_request(&file, before.clone(), bundle)?;
-                let (json, text) = (
-                    json!({"file": file}),
-                    format!("written to {}; nothing was sent", file.display()),
-                );
+                let json = json!({"file": file});
+                let text = format!("written to {}; nothing was sent", file.display());
                 return Ok(Report { summary, json, text });
             }
             let height = submit(other.as_ref().unwrap_or(session), &before, &bundle, output, timeout).await?;
@@ -244,7 +240,7 @@ fn unapproved_change(
         network: before.block.header().network,
         nonce: random::bytes()?,
         expires_at,
-        expected_height: before.block.header().height,
+        expected_height: before.height(),
         expected_hash: before.block.hash(),
         membership,
     };
@@ -334,9 +330,7 @@ pub(crate) struct Approvers(pub(crate) Vec<SharedKey>);
 impl Approvers {
     /// The organisation of the first administrator.
     pub(crate) fn organisation(&self, membership: &Membership) -> Option<String> {
-        let key = self.0.first()?.public();
-        let organisation = membership.organisations.iter().find(|listed| listed.key == key);
-        organisation.map(|listed| listed.name.clone())
+        administered_by(membership, &self.0.first()?.public()).map(str::to_owned)
     }
 
     /// Returns the session of an approver if that of `session` does not serve: only a member can send an upgrade or a
@@ -365,15 +359,11 @@ impl Approvers {
     /// Each key with the name of the organisation that it administers.
     pub(crate) fn organisations<'m>(&self, membership: &'m Membership) -> Result<Vec<(&'m str, &SharedKey)>, CliError> {
         let named = self.0.iter().map(|key| {
-            let organisation = membership
-                .organisations
-                .iter()
-                .find(|listed| listed.key == key.public());
-            let Some(organisation) = organisation else {
+            let Some(organisation) = administered_by(membership, &key.public()) else {
                 let text = format!("{} is not the key of any organisation's administrator", key.public());
                 return Err(CliError::general("not_an_administrator", text));
             };
-            Ok((organisation.name.as_str(), key))
+            Ok((organisation, key))
         });
         named.collect()
     }
@@ -390,7 +380,7 @@ async fn await_stable_membership(client: &Client, timeout: Duration) -> Result<F
         if !backoff.wait().await {
             let text = format!(
                 "the membership change that began in block {} is still in progress",
-                current.block.header().height
+                current.height()
             );
             return Err(CliError::new(ExitKind::Unavailable, "change_under_way", text)
                 .hint("check with `quipu network status` that enough nodes are running"));
@@ -410,7 +400,7 @@ async fn submit_change(
     let deadline = Instant::now().checked_add(timeout).unwrap_or_else(Instant::now);
     let read = async |timeout| {
         let current = FetchedMembership::read(&client, timeout).await?;
-        Ok((current.block.header().height, current.request()))
+        Ok((current.height(), current.request()))
     };
     let accepted = Cell::new(false);
     let send = async |timeout| {
@@ -418,14 +408,7 @@ async fn submit_change(
         accepted.set(accepted.get() || rejection.is_none());
         Ok(rejection)
     };
-    let outcome = await_outcome(
-        before.block.header().height,
-        signed.request.hash(),
-        deadline,
-        read,
-        send,
-    )
-    .await;
+    let outcome = await_outcome(before.height(), signed.request.hash(), deadline, read, send).await;
     client.close().await;
     let removes_own_key = key_holder(&signed.request.membership, &session.connection_key().public()).is_none();
     let lacks_approvals =

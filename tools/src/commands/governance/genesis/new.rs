@@ -56,11 +56,8 @@ impl New {
     pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let files = self.organisations.iter().map(|path| OrganisationFile::read(path));
         let files: Vec<OrganisationFile> = files.collect::<Result<_, _>>()?;
-        let namespaces: Vec<_> = self
-            .namespaces
-            .iter()
-            .map(|text| parse_namespace_option(text))
-            .collect::<Result<_, _>>()?;
+        let namespaces = self.namespaces.iter().map(|text| parse_namespace_option(text));
+        let namespaces: Vec<_> = namespaces.collect::<Result<_, _>>()?;
         let mut parameters = ceremony::default_parameters(files.len());
         if let Some(lifetime) = self.max_lifetime {
             parameters.max_lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
@@ -84,9 +81,7 @@ impl New {
         output.data(&json, format!("{}: network {network}", self.out.display()))?;
         let tolerance = Tolerance::of(genesis.membership());
         output.note(&tolerance);
-        if let Some(warning) = tolerance.warning() {
-            output.note(format_args!("warning: {warning}"));
-        }
+        output.warn_all(tolerance.warning());
         output.note(format_args!(
             "next, each organisation reviews it and runs `quipu genesis sign`: {}",
             missing.join(", ")

@@ -8,6 +8,7 @@ use quipu_genesis::{GenesisDocument, text};
 use quipu_ledger::membership::Membership;
 use serde_json::json;
 
+use crate::commands::governance::member::members_table;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{time_text, with_fields};
@@ -73,15 +74,6 @@ fn tables(membership: &Membership) -> [Table; 4] {
     for entry in &membership.organisations {
         organisations.add_row([entry.name.clone(), entry.key.to_string()]);
     }
-    let mut members = table(&["member", "organisation", "roles", "key"]);
-    for entry in &membership.members {
-        members.add_row([
-            entry.name.clone(),
-            entry.organisation.clone(),
-            entry.roles.join(","),
-            entry.key.to_string(),
-        ]);
-    }
     let mut namespaces = table(&["namespace", "who may write"]);
     for entry in &membership.namespaces {
         let writers: Vec<String> = entry.writers.iter().map(text::write_grant).collect();
@@ -91,14 +83,7 @@ fn tables(membership: &Membership) -> [Table; 4] {
     for entry in &membership.nodes {
         let role = text::write_node_role(entry.role).to_owned();
         let (slot, key) = (entry.slot.to_string(), entry.key.to_string());
-        nodes.add_row([
-            slot,
-            entry.name.clone(),
-            entry.organisation.clone(),
-            entry.address.clone(),
-            role,
-            key,
-        ]);
+        nodes.add_row([&slot, &entry.name, &entry.organisation, &entry.address, &role, &key]);
     }
-    [organisations, members, namespaces, nodes]
+    [organisations, members_table(membership), namespaces, nodes]
 }

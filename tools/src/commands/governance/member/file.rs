@@ -14,6 +14,7 @@ use quipu_records::{InputDiagnostics, InputError, RecordFileArgs, RecordInput, R
 use serde_json::Value;
 
 use super::{RolesError, read_roles};
+use crate::commands::governance::organisation::has_organisation;
 use crate::commands::governance::reconfigure::{key_holder, printable};
 use crate::error::CliError;
 use crate::session::keys::parse_public;
@@ -104,16 +105,9 @@ fn conflict(membership: &Membership, lines: &BTreeMap<PublicKey, u64>, member: &
     if let Some(holder) = key_holder(membership, &member.key) {
         return Some(format!("has the key of {holder} in {}", location(&member.key)));
     }
-    let is_known = membership
-        .organisations
-        .iter()
-        .any(|listed| listed.name == member.organisation);
-    (!is_known).then(|| {
-        format!(
-            "names the organisation {}, which does not exist",
-            quoted(&member.organisation)
-        )
-    })
+    let is_known = has_organisation(&member.organisation)(membership);
+    let name = quoted(&member.organisation);
+    (!is_known).then(|| format!("names the organisation {name}, which does not exist"))
 }
 
 /// Why a row is not a member. The message completes the sentence "line N ...".

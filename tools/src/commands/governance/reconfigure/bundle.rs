@@ -43,12 +43,12 @@ pub(super) async fn submit_bundle(
     let pending = goal::pending(&session.client, bundle, &governance, timeout).await?;
     let needs_transactions = pending.upgrade.is_some() || pending.policy.is_some();
     if let Some(change) = &pending.change
-        && change.expected() != (current.block.header().height, current.block.hash())
+        && change.expected() != (current.height(), current.block.hash())
     {
         let applied = applied_at(&session.client, &current, change, timeout).await?;
         return match applied {
             Some(height) if !needs_transactions => Ok(Some(height)),
-            _ => Err(overtaken_error(current.block.header().height)),
+            _ => Err(overtaken_error(current.height())),
         };
     }
     let mut height = None;
@@ -108,9 +108,9 @@ async fn applied_at(
     timeout: Duration,
 ) -> Result<Option<Height>, CliError> {
     let mut next = Some(current.clone());
-    while let Some(membership) = next.filter(|found| found.block.header().height > change.request.expected_height) {
+    while let Some(membership) = next.filter(|found| found.height() > change.request.expected_height) {
         if membership.request() == Some((change.hash(), true)) {
-            return Ok(Some(membership.block.header().height));
+            return Ok(Some(membership.height()));
         }
         next = membership.previous(client, timeout).await?;
     }

@@ -26,16 +26,10 @@ pub(crate) fn diff_memberships(before: &Membership, after: &Membership) -> Vec<S
         "organisation",
         (&before.organisations, &after.organisations),
         |organisation: &Organisation| organisation.name.clone(),
-        |organisation| {
-            format!(
-                "{} with the administrator's key {}",
-                organisation.name, organisation.key
-            )
-        },
-        |old, new| {
+        |Organisation { name, key }| format!("{name} with the administrator's key {key}"),
+        |Organisation { name, key: old }, Organisation { key: new, .. }| {
             vec![format!(
-                "the administrator's key of organisation {} becomes {}, was {}",
-                old.name, new.key, old.key
+                "the administrator's key of organisation {name} becomes {new}, was {old}"
             )]
         },
     );
@@ -121,17 +115,10 @@ fn compare<T: PartialEq, K: Ord + Debug>(
 }
 
 fn describe_node(node: &Node) -> String {
-    let Node {
-        slot,
-        name,
-        organisation,
-        address,
-        key,
-        ..
-    } = node;
+    let (role, slot, address, key) = (write_node_role(node.role), node.slot, &node.address, node.key);
     format!(
-        "{name} of {organisation}, {} in slot {slot}, at {address}, key {key}",
-        write_node_role(node.role)
+        "{} of {}, {role} in slot {slot}, at {address}, key {key}",
+        node.name, node.organisation
     )
 }
 
@@ -163,31 +150,19 @@ fn changed_node(old: &Node, new: &Node) -> Vec<String> {
     lines
 }
 
-/// The name of a role in output. Scripts depend on these names.
 fn describe_member(member: &Member) -> String {
-    let Member {
-        name,
-        organisation,
-        key,
-        ..
-    } = member;
+    let (name, organisation, key) = (&member.name, &member.organisation, member.key);
     format!("{name} of {organisation}, roles {}, key {key}", roles_text(member))
 }
 
 fn changed_member(old: &Member, new: &Member) -> Vec<String> {
     let name = &old.name;
     vec![if (old.key, &old.organisation) == (new.key, &new.organisation) {
-        format!(
-            "the roles of member {name} become {}; were {}",
-            roles_text(new),
-            roles_text(old)
-        )
+        let [old, new] = [old, new].map(roles_text);
+        format!("the roles of member {name} become {new}; were {old}")
     } else {
-        format!(
-            "member {name} becomes {}; was {}",
-            describe_member(new),
-            describe_member(old)
-        )
+        let [old, new] = [old, new].map(describe_member);
+        format!("member {name} becomes {new}; was {old}")
     }]
 }
 

@@ -13,6 +13,7 @@ use quipu_client::Client;
 use quipu_ledger::membership::Membership;
 use serde_json::Value;
 
+use super::validation::administered_by;
 use super::{Approvers, ChangeArgs, Goal, Report, ReuseArgs, await_stable_membership, unchanged_error};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
@@ -201,16 +202,14 @@ impl Change<'_> {
         let (client, timeout) = (&session.client, self.timeout);
         let before = await_stable_membership(client, timeout).await?;
         let is_given = shards.is_none_or(|shards| shards.given.network() == session.genesis.network_id());
-        let (mut after, context) = (
-            before.membership.clone(),
-            EditContext {
-                approvers,
-                client,
-                is_given,
-                shards,
-                timeout,
-            },
-        );
+        let mut after = before.membership.clone();
+        let context = EditContext {
+            approvers,
+            client,
+            is_given,
+            shards,
+            timeout,
+        };
         let warnings = self.edit.apply(&mut after, &context).await?;
         let requested = args.request_edited(self.output, self.goal, session, approvers, (before.clone(), after));
         match (requested.await?, self.goal) {
@@ -226,14 +225,7 @@ impl Change<'_> {
 
     async fn on_shard(&self, shards: &ShardSet, shard: &Shard, approvers: &Approvers) -> Result<Report, CliError> {
         let (mut args, mut keys) = (self.args.change.clone(), approvers.0.clone());
-        keys.retain(|key| {
-            shard
-                .current
-                .membership
-                .organisations
-                .iter()
-                .any(|listed| listed.key == key.public())
-        });
+        keys.retain(|key| administered_by(&shard.current.membership, &key.public()).is_some());
         if let Some(file) = args.sign.as_mut().filter(|_| shard.network() != shards.given.network()) {
             let name = shard
                 .name
@@ -256,16 +248,12 @@ impl Change<'_> {
             return Err(CliError::new(error.exit, error.code.clone(), text)
                 .hint("repeat the command when it responds, or write each other shard's request with --this-shard"));
         }
-        let first = self
-            .on_shard(shards, &shards.given, approvers)
-            .await
-            .map_err(|error| CliError {
-                message: format!(
-                    "shard {}: {}; no other shard was changed",
-                    shards.given.name, error.message
-                ),
-                ..error
-            })?;
+        let first = self.on_shard(shards, &shards.given, approvers).await.map_err(|error| {
+            let text = format!("{}; no other shard was changed", error.message);
+            error
+                .with_message(text)
+                .context(format_args!("shard {}", shards.given.name))
+        })?;
         let mut reports = vec![(shards.given.name.as_str(), first)];
         let mut failures = Vec::from_iter(shards.missing.iter().map(|shard| (&shard.name, shard.error.clone())));
         for shard in &shards.others {

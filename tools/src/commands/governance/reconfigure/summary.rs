@@ -90,9 +90,7 @@ impl RequestSummary {
             &with_fields(json, fields),
             [self.changes.as_slice(), &[text.to_owned()]].concat().join("\n"),
         )?;
-        for warning in &self.warnings {
-            output.note(format_args!("warning: {warning}"));
-        }
+        output.warn_all(&self.warnings);
         Ok(())
     }
 }

@@ -132,13 +132,19 @@ fn check_size(before: &Membership, after: &Membership) -> Result<(), CliError> {
     Err(invalid(&text).hint("revoke members that are no longer needed, or use shorter names and fewer roles"))
 }
 
+/// The name of the organisation whose administrator has `key`.
+pub(crate) fn administered_by<'m>(membership: &'m Membership, key: &PublicKey) -> Option<&'m str> {
+    let mut organisations = membership.organisations.iter();
+    Some(&organisations.find(|listed| listed.key == *key)?.name)
+}
+
 /// Describes who has `key`, if it is in the membership.
 pub(crate) fn key_holder(membership: &Membership, key: &PublicKey) -> Option<String> {
     let member = membership.members.iter().find(|member| member.key == *key);
-    let organisation = membership.organisations.iter().find(|listed| listed.key == *key);
+    let organisation = administered_by(membership, key);
     member
         .map(|member| format!("member '{}'", member.name))
-        .or_else(|| organisation.map(|listed| format!("the administrator of '{}'", listed.name)))
+        .or_else(|| organisation.map(|name| format!("the administrator of '{name}'")))
         .or_else(|| membership.node_by_key(key).map(|node| format!("node '{}'", node.name)))
 }
 
