@@ -3,6 +3,7 @@
 //!
 //! The command succeeds only if the signatures prove the claim. The accuser is not trusted.
 
+use std::fmt::Display;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -56,18 +57,15 @@ impl EvidenceCommand {
 impl Verify {
     fn run(&self, output: Output) -> Result<(), CliError> {
         let (bytes, genesis) = self.offline.read(MAX_EVIDENCE_BYTES.max(MAX_SNAPSHOT_MANIFEST_BYTES))?;
+        let unproven = |error: &dyn Display| self.invalid_evidence(&format!("the evidence proves nothing: {error}"));
         if let Ok(halt_proof) = HaltProof::decode(&bytes) {
-            let verified = halt_proof
-                .verify(&genesis)
-                .map_err(|error| self.invalid_evidence(&format!("the evidence proves nothing: {error}")))?;
+            let verified = halt_proof.verify(&genesis).map_err(|error| unproven(&error))?;
             return output.data(&halt_json(&verified), format!("proven        {verified}"));
         }
         let misbehaviour = match (Proof::decode(&bytes), SignedManifest::decode(&bytes)) {
             (Err(_), Ok(manifest)) => self.verify_snapshot_evidence(manifest, &genesis, output)?,
             (Err(error), Err(_)) => return Err(self.invalid_evidence(&format!("not evidence: {error}"))),
-            (Ok(evidence), _) => evidence
-                .verify(&genesis)
-                .map_err(|error| self.invalid_evidence(&format!("the evidence proves nothing: {error}")))?,
+            (Ok(evidence), _) => evidence.verify(&genesis).map_err(|error| unproven(&error))?,
         };
         output.data(&misbehaviour_json(&misbehaviour), misbehaviour_text(&misbehaviour))
     }

@@ -17,6 +17,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::display::escape_inline;
+use quipu_ledger::operation::Namespace;
 use quipu_ledger::proof::{StateProof, StateQuery, VerifiedState};
 use quipu_ledger::shard::{SHARD_PROOF_VERSION, ShardRecord};
 use quipu_ledger::system::system_key;
@@ -143,36 +144,42 @@ impl ProofArgs {
         at: Option<Height>,
         limit: u32,
     ) -> Result<ProvenRead, CliError> {
-        let (state, bytes) = self
-            .fetch_unsaved(session, read_args.consistency.into(), query, at, limit)
-            .await?;
+        let consistency = read_args.consistency.into();
+        let (state, bytes) = self.fetch_unsaved(session, consistency, query, at, limit).await?;
         // One shard lacks most keys, so a node that hides the ring could pass off a key as absent.
         let namespace = match query {
             StateQuery::Key(_) if !state.entries.is_empty() => return Ok(self.unsaved(state, bytes)),
             StateQuery::Key(_) => &read_args.namespace,
             StateQuery::Prefix { namespace, .. } => namespace,
         };
-        let (record, at) = (
-            StateQuery::Key(system_key(&ShardRecord::key(namespace))),
-            Some(state.height),
-        );
-        let any_age = Self {
-            max_age: None,
-            ..self.clone()
-        };
-        let (sharding, _) = any_age
-            .fetch_unsaved(session, read_args.consistency.into(), &record, at, 1)
+        let (sharding, _) = self
+            .fetch_shard_record(session, consistency, namespace, state.height)
             .await?;
-        if sharding
-            .entries
-            .iter()
-            .any(|entry| ShardRecord::decode(&entry.value).is_ok())
-        {
+        if sharding.entries.iter().any(|it| ShardRecord::decode(&it.value).is_ok()) {
             return Err(invalid_response(
                 "the namespace is sharded, but the node did not say so",
             ));
         }
         Ok(self.unsaved(state, bytes))
+    }
+
+    /// Proves which buckets of `namespace` the ledger had at `height`, or that it was no shard. `--max-age` does not
+    /// apply, because `height` is that of another proof, whose age has been checked.
+    async fn fetch_shard_record(
+        &self,
+        session: &Session,
+        consistency: Consistency,
+        namespace: &Namespace,
+        height: Height,
+    ) -> Result<(VerifiedState, Vec<u8>), CliError> {
+        let record = StateQuery::Key(system_key(&ShardRecord::key(namespace)));
+        let any_age = Self {
+            max_age: None,
+            ..self.clone()
+        };
+        any_age
+            .fetch_unsaved(session, consistency, &record, Some(height), 1)
+            .await
     }
 
     /// Like [`Self::fetch_proof`], but returns only what is proven and the proof's bytes.

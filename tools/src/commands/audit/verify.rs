@@ -145,13 +145,10 @@ impl Verify {
             std::fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
         }
         // Compare first: it is quick, and an error then comes before the long verification.
-        let other = self
-            .other
-            .as_deref()
-            .map(|other| ChainLocation::resolve(other, &genesis, archives));
-        let other = other.transpose()?;
-        let comparison =
-            other.map(|other| compare::compare(&location, &other, &remote_access, &genesis.block(), output));
+        let comparison = self.other.as_deref().map(|other| {
+            let other = ChainLocation::resolve(other, &genesis, archives)?;
+            compare::compare(&location, &other, &remote_access, &genesis.block(), output)
+        });
         let comparison = comparison.transpose()?;
         let audit = match &witnessed {
             Some(witnessed) => self.audit_witnessed(witnessed, &location, global, output)?,
@@ -176,27 +173,16 @@ impl Verify {
             json = with_fields(json, [("against", comparison.json())]);
             text += &comparison.text(&audit.report);
         }
-        let mut ledgers = vec![(
-            ledger_name(Some(&self.check.against.genesis), &genesis),
-            genesis.network_id(),
-            &audit,
-        )];
+        let name = ledger_name(Some(&self.check.against.genesis), &genesis);
+        let mut ledgers = vec![(name, genesis.network_id(), &audit)];
+        for (name, network, audit) in &linked {
+            text += &format!("\n\nledger        {name}\n{}", report_text(audit));
+            ledgers.push((name.clone(), *network, audit));
+        }
         if !linked.is_empty() {
-            json = with_fields(
-                json,
-                [("linked", linked.iter().map(|(.., audit)| report_json(audit)).collect())],
-            );
-            text.extend(
-                linked
-                    .iter()
-                    .map(|(name, _, audit)| format!("\n\nledger        {name}\n{}", report_text(audit))),
-            );
+            let reports = linked.iter().map(|(.., audit)| report_json(audit));
+            json = with_fields(json, [("linked", reports.collect())]);
             text.push('\n');
-            ledgers.extend(
-                linked
-                    .iter()
-                    .map(|(name, network, audit)| (name.clone(), *network, audit)),
-            );
         }
         let intents = intents::IntentReport::of(&ledgers);
         if let Some(intents) = &intents {
@@ -289,12 +275,8 @@ impl Verify {
                     .hint("--against compares two copies of one ledger"));
             }
             let archives = check.against.archives(&self.s3, &self.identity, global, output);
-            let audit = self.audit(
-                &check,
-                &ChainLocation::resolve(copy, &genesis, archives)?,
-                global,
-                output,
-            )?;
+            let location = ChainLocation::resolve(copy, &genesis, archives)?;
+            let audit = self.audit(&check, &location, global, output)?;
             audits.push((ledger_name(Some(&check.against.genesis), &genesis), network, audit));
         }
         Ok(audits)
@@ -420,8 +402,8 @@ impl TrustArgs {
         output: Output,
         verifier: impl FnOnce(&Block, &mut dyn FnMut(verify::VerifyProgress)) -> Result<ChainAudit, E>,
     ) -> Result<ChainAudit, CliError> {
-        let genesis = read_genesis(&self.genesis)?;
-        with_progress(output, |progress| verifier(&genesis.block(), progress)).map_err(E::into)
+        let genesis = self.genesis_block()?;
+        with_progress(output, |progress| verifier(&genesis, progress)).map_err(E::into)
     }
 }
 

@@ -18,7 +18,7 @@ use crate::error::{CliError, ExitKind, time_text};
 use crate::input;
 use crate::output::Output;
 use crate::output::format::{to_json, with_fields};
-use crate::session::{READ_TIMEOUT, block_on};
+use crate::session::block_on;
 
 pub(crate) const FORK_HINT: &str = "the chain was rewritten, a restore or a forced recovery has discarded blocks, or a witness \
                          lies; compare the organisations' chains with `quipu verify --against`";
@@ -95,7 +95,7 @@ impl Witnessed {
         global: &GlobalArgs,
         output: Output,
     ) -> Result<Self, CliError> {
-        let timeout = global.timeout.unwrap_or(READ_TIMEOUT);
+        let timeout = global.read_timeout();
         let Collection {
             cosignatures,
             conflicts,
@@ -120,9 +120,7 @@ impl Witnessed {
                 CliError::verification("witness_conflict", text).hint(FORK_HINT)
             });
         };
-        for conflict in conflicts {
-            output.note(format_args!("warning: {conflict}"));
-        }
+        output.warn_all(conflicts);
         Self::verify(cosignatures, policy, block).map_err(not_witnessed)
     }
 

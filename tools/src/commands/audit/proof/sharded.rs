@@ -6,9 +6,8 @@ use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::proof::{StateProof, StateQuery, VerifiedState};
 use quipu_ledger::receipt::VerifyPolicy;
-use quipu_ledger::shard::{Bucket, SHARD_PROOF_VERSION, ShardProof, ShardProofError, ShardRecord, stored_key};
+use quipu_ledger::shard::{Bucket, SHARD_PROOF_VERSION, ShardProof, ShardProofError, stored_key};
 use quipu_ledger::state::StateKey;
-use quipu_ledger::system::system_key;
 
 use super::{ProofArgs, ProvenRead, false_proof, not_a_proof};
 use crate::args::GlobalArgs;
@@ -30,20 +29,11 @@ impl ProofArgs {
             CliError::usage("--proof needs a prefix with a {tag} here: other keys are spread over all shards")
                 .hint("prove single keys with `quipu get --proof`, or a prefix such as '{customer7}/'")
         })?;
-        let (stored, record) = (
-            &stored,
-            &StateQuery::Key(system_key(&ShardRecord::key(shards.namespace()))),
-        );
-        // The record is proven at the height of the keys, whose age has been checked.
-        let any_age = &Self {
-            max_age: None,
-            out: None,
-            ..*self
-        };
+        let stored = &stored;
         let prove = |ledger: Ledger| async move {
             let session = Session::of_ledger(&ledger, global);
             let (state, keys) = self.fetch_unsaved(&session, consistency, stored, at, limit).await?;
-            let ownership = any_age.fetch_unsaved(&session, consistency, record, Some(state.height), 1);
+            let ownership = self.fetch_shard_record(&session, consistency, shards.namespace(), state.height);
             let proof = ShardProof {
                 version: SHARD_PROOF_VERSION,
                 ownership: StateProof::decode(&ownership.await?.1)?,

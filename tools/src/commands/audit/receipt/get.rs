@@ -60,13 +60,8 @@ impl Get {
             let (fetched, rings) = tokio::join!(self.fetch_verified(&session, timeout), Rings::read(given, timeout));
             let failure = match fetched {
                 Ok(fetched) => {
-                    return Ok((
-                        fetched,
-                        rings
-                            .ok()
-                            .and_then(|rings| rings.shard_name(given))
-                            .map(|_| given.clone()),
-                    ));
+                    let is_shard = rings.is_ok_and(|rings| rings.shard_name(given).is_some());
+                    return Ok((fetched, is_shard.then(|| given.clone())));
                 }
                 Err(failure) if failure.exit == ExitKind::NotFound => failure,
                 Err(failure) => return Err(failure),
@@ -183,14 +178,8 @@ mod tests {
         let bytes = |value: &Value| hex::decode(value.as_str().unwrap()).unwrap();
         let genesis = Block::decode(&bytes(&vectors["blocks"][0]["block"])).unwrap();
         let sample = &vectors["receipts"][0];
-        let check = |id| {
-            verify(
-                bytes(&sample["receipt"]),
-                TransactionId(id),
-                &genesis,
-                &VerifyPolicy::default(),
-            )
-        };
+        let (receipt, policy) = (bytes(&sample["receipt"]), VerifyPolicy::default());
+        let check = |id| verify(receipt.clone(), TransactionId(id), &genesis, &policy);
 
         assert!(matches!(
             check(sample["id"].as_str().unwrap().parse().unwrap()),

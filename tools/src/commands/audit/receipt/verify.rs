@@ -68,7 +68,7 @@ impl Verify {
             .and_then(|()| self.check_intent(step.as_ref(), committed, &proven))
             .map_err(|(code, message)| CliError::verification(code, format!("{source}: {message}")))?;
         if self.applied && committed.is_none() && step.as_ref().and_then(Step::intent).is_some() {
-            output.note("warning: the step was applied, but it does not commit the intent; --committed requires that");
+            output.warn("the step was applied, but it does not commit the intent; --committed requires that");
         }
         let (mut json, mut text) = (proven_json(&proven), proven_text(&proven));
         if let Some(policy) = &self.witnesses {

@@ -1,7 +1,5 @@
 //! The part of a verification report that compares the intents of several ledgers.
 
-use std::collections::BTreeMap;
-
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::intent::{Decision, IntentAudit};
 use quipu_ledger::verify::ChainAudit;
@@ -12,25 +10,26 @@ use crate::error::CliError;
 /// A ledger's name and network id, and what verifying it has found.
 pub(super) type VerifiedLedger<'a> = (String, NetworkId, &'a ChainAudit);
 
-pub(super) struct IntentReport {
-    audit: IntentAudit,
-    names: BTreeMap<NetworkId, String>,
+/// The name under which the ledger of `network` was given, if it was.
+pub(super) fn given_name(ledgers: &[VerifiedLedger<'_>], network: NetworkId) -> Option<String> {
+    let given = ledgers.iter().find(|(_, given, _)| *given == network);
+    given.map(|(name, ..)| name.clone())
 }
 
-impl IntentReport {
+pub(super) struct IntentReport<'a> {
+    audit: IntentAudit,
+    ledgers: &'a [VerifiedLedger<'a>],
+}
+
+impl<'a> IntentReport<'a> {
     /// `None` if there is one ledger, and it has no intents.
-    pub(super) fn of(ledgers: &[VerifiedLedger<'_>]) -> Option<Self> {
+    pub(super) fn of(ledgers: &'a [VerifiedLedger<'a>]) -> Option<Self> {
         if matches!(ledgers, [(.., audit)] if audit.intents.is_empty()) {
             return None;
         }
         let records = ledgers.iter().map(|(_, network, audit)| (*network, &audit.intents));
-        Some(Self {
-            audit: IntentAudit::of(&records.collect()),
-            names: ledgers
-                .iter()
-                .map(|(name, network, _)| (*network, name.clone()))
-                .collect(),
-        })
+        let audit = IntentAudit::of(&records.collect());
+        Some(Self { audit, ledgers })
     }
 
     pub(super) fn json(&self) -> Value {
@@ -57,44 +56,26 @@ impl IntentReport {
 
     /// Lines that follow the report, each with a line feed before it.
     pub(super) fn text(&self) -> String {
-        let IntentAudit {
-            committed,
-            aborted,
-            open,
-            conflicts,
-            missing,
-            ..
-        } = &self.audit;
-        let counts = format!(
-            "{committed} committed, {aborted} aborted, {} open, {} in conflict",
-            open.len(),
-            conflicts.len()
-        );
-        let mut text = format!("\nintents       {counts}");
-        for intent in open {
+        let (committed, aborted) = (self.audit.committed, self.audit.aborted);
+        let (open, conflicts) = (self.audit.open.len(), self.audit.conflicts.len());
+        let mut text =
+            format!("\nintents       {committed} committed, {aborted} aborted, {open} open, {conflicts} in conflict");
+        for intent in &self.audit.open {
             let decision = intent.decision.map_or("no decision is known".to_owned(), |it| {
                 format!("the decision is {}", it.name())
             });
             text += &format!("\nopen          {}: {decision}", intent.id);
-            text.extend(
-                intent
-                    .prepared
-                    .iter()
-                    .map(|network| format!("; it is in doubt on {}", self.name(*network))),
-            );
-            text.extend(
-                intent
-                    .unknown
-                    .iter()
-                    .map(|network| format!("; the copy of {} lacks it", self.name(*network))),
-            );
+            for name in intent.prepared.iter().map(|network| self.name(*network)) {
+                text += &format!("; it is in doubt on {name}");
+            }
+            for name in intent.unknown.iter().map(|network| self.name(*network)) {
+                text += &format!("; the copy of {name} lacks it");
+            }
         }
         text.extend(self.conflicts().map(|conflict| format!("\nconflict      {conflict}")));
-        text.extend(
-            missing
-                .iter()
-                .map(|network| format!("\nnot compared  ledger {network}; pass a copy with --linked")),
-        );
+        for network in &self.audit.missing {
+            text += &format!("\nnot compared  ledger {network}; pass a copy with --linked");
+        }
         text
     }
 
@@ -118,6 +99,6 @@ impl IntentReport {
     }
 
     fn name(&self, network: NetworkId) -> String {
-        self.names.get(&network).cloned().unwrap_or_else(|| network.to_string())
+        given_name(self.ledgers, network).unwrap_or_else(|| network.to_string())
     }
 }

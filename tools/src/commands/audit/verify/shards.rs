@@ -6,7 +6,7 @@ use quipu_ledger::verify::ShardAudit;
 use serde::Serialize;
 use serde_json::Value;
 
-use super::intents::VerifiedLedger;
+use super::intents::{VerifiedLedger, given_name};
 use crate::error::CliError;
 use crate::output::format::to_json;
 
@@ -116,17 +116,11 @@ impl<'a> ShardReport<'a> {
     }
 
     fn name(&self, network: NetworkId) -> String {
-        let given = self
+        let mut linked = self
             .ledgers
             .iter()
-            .find(|(_, given, _)| *given == network)
-            .map(|(name, ..)| name.clone());
-        let linked = self
-            .ledgers
-            .iter()
-            .find_map(|(.., audit)| audit.shards.name_of(network));
-        given
-            .or(linked.map(ToString::to_string))
-            .unwrap_or_else(|| network.to_string())
+            .filter_map(|(.., audit)| audit.shards.name_of(network));
+        let name = given_name(self.ledgers, network).or_else(|| linked.next().map(ToString::to_string));
+        name.unwrap_or_else(|| network.to_string())
     }
 }
