@@ -22,6 +22,7 @@ use quipu_client::transport::quic;
 use quipu_client::transport::quic::ConnectionTimeouts;
 use quipu_client::transport::tls::{SERVER_NAME, TlsIdentity};
 use quipu_consensus::input::SessionId;
+use quipu_consensus::output::StreamClass;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, TimeMs};
 use quipu_crypto::key::{PublicKey, SecretKey};
@@ -30,7 +31,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::{ConnectionDirectory, Network, NetworkSettings, PeerAddress, PeerEvent, RequestHandler};
-use crate::protocol::peer::PeerFrame;
+use crate::protocol::peer::{PEER_VERSION, PeerFrame, Preamble, encode_frame};
 use crate::protocol::responder::Responder;
 
 /// The key of a slot.
@@ -118,20 +119,12 @@ impl Node {
     }
 
     /// As kill -9 does: no packet leaves any more, the socket is free again.
-    pub(crate) async fn kill(self) -> SocketAddr {
+    pub(crate) async fn kill(mut self) -> SocketAddr {
         let address = self.network.local_addr();
-        let Self {
-            network,
-            events,
-            directory,
-            mut runtime,
-            ..
-        } = self;
-        let runtime = runtime.0.take().unwrap();
+        let runtime = self.runtime.0.take().unwrap();
         tokio::task::spawn_blocking(move || runtime.shutdown_timeout(Duration::from_secs(5)))
             .await
             .unwrap();
-        drop((network, events, directory));
         address
     }
 
@@ -146,18 +139,18 @@ impl Node {
     }
 
     pub(crate) fn address(&self) -> PeerAddress {
-        PeerAddress {
-            slot: self.slot,
-            key: key(self.slot.0).public(),
-            address: self.network.local_addr().to_string(),
-        }
+        peer_at(self.slot.0, self.network.local_addr().to_string())
     }
 
-    pub(crate) fn know(&self, peers: &[&Self]) {
-        let peers = peers.iter().map(|peer| peer.address()).collect();
-        let members = BTreeSet::new();
-        self.directory
-            .send_replace(Arc::new(ConnectionDirectory { peers, members }));
+    /// Makes `peer` the only entry of the directory.
+    pub(crate) fn know(&self, peer: PeerAddress) {
+        self.directory.send_replace(Arc::new(directory_with(peer)));
+    }
+
+    /// Queues a frame for the peer in `slot`, and returns whether it was accepted.
+    pub(crate) fn send(&self, slot: u32, session: SessionId, class: StreamClass, frame: &PeerFrame) -> bool {
+        let peers = self.network.peers();
+        peers.send(Slot(slot), session, class, encode_frame(frame))
     }
 
     pub(crate) async fn event(&mut self) -> PeerEvent {
@@ -203,8 +196,8 @@ pub(crate) fn loopback() -> SocketAddr {
 /// Two nodes that are up with each other.
 pub(crate) async fn pair() -> (Node, SessionId, Node, SessionId) {
     let (mut one, mut two) = (Node::start(1), Node::start(2));
-    two.know(&[&one]);
-    one.know(&[&two]);
+    two.know(one.address());
+    one.know(two.address());
     let (first, second) = (one.up().await, two.up().await);
     (one, first, two, second)
 }
@@ -229,16 +222,14 @@ pub(crate) struct Raw {
 impl Raw {
     /// Shows the key of `slot` to `node` and speaks `alpn`.
     pub(crate) async fn connect(node: &Node, slot: u32, alpn: &[u8]) -> Self {
-        Self::try_connect(node, slot, alpn).await.unwrap()
+        let tls = Self::tls(slot, node.slot.0, alpn);
+        Self::dial(node.network.local_addr(), tls).await.unwrap()
     }
 
-    /// Like [`Self::connect`], for a node that may refuse the handshake.
-    pub(crate) async fn try_connect(node: &Node, slot: u32, alpn: &[u8]) -> Result<Self, quinn::ConnectionError> {
-        let (endpoint, config) = Self::parts(Self::tls(slot, node.slot.0, alpn));
-        let connecting = endpoint
-            .connect_with(config, node.network.local_addr(), SERVER_NAME)
-            .unwrap();
-        let connection = connecting.await?;
+    /// Connects with these TLS parameters to a node that may refuse the handshake.
+    pub(crate) async fn dial(address: SocketAddr, tls: rustls::ClientConfig) -> Result<Self, quinn::ConnectionError> {
+        let (endpoint, config) = Self::parts(tls);
+        let connection = endpoint.connect_with(config, address, SERVER_NAME).unwrap().await?;
         Ok(Self { endpoint, connection })
     }
 
@@ -282,6 +273,27 @@ impl Raw {
     }
 }
 
+pub(crate) fn peer_at(slot: u32, address: String) -> PeerAddress {
+    let (key, slot) = (key(slot).public(), Slot(slot));
+    PeerAddress { slot, key, address }
+}
+
+/// What node 1 sends first to the node in the slot `to`.
+pub(crate) fn preamble_to(to: u32) -> Preamble {
+    Preamble {
+        version: PEER_VERSION,
+        network: network_id(),
+        from: Slot(1),
+        to: Slot(to),
+    }
+}
+
+/// A directory with this peer and no members.
+pub(crate) fn directory_with(peer: PeerAddress) -> ConnectionDirectory {
+    let (peers, members) = (vec![peer], BTreeSet::new());
+    ConnectionDirectory { peers, members }
+}
+
 /// A directory with these members and no peers.
 pub(crate) fn directory_of(members: &[u32]) -> ConnectionDirectory {
     ConnectionDirectory {
@@ -291,18 +303,10 @@ pub(crate) fn directory_of(members: &[u32]) -> ConnectionDirectory {
 }
 
 /// Answers nothing until it is released.
+#[derive(Default)]
 pub(crate) struct Held {
     open: watch::Sender<bool>,
     calls: AtomicUsize,
-}
-
-impl Default for Held {
-    fn default() -> Self {
-        Self {
-            open: watch::Sender::new(false),
-            calls: AtomicUsize::new(0),
-        }
-    }
 }
 
 impl Held {

@@ -13,14 +13,12 @@ use quipu_consensus::output::StreamClass;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{NetworkId, Slot};
 use rustls::client::Resumption;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::{Echo, Node, Raw, clock, key, loopback, network_id, pair};
-use crate::network::tests::{Held, directory_of};
-use crate::network::{ConnectionDirectory, NetworkSettings, PeerAddress};
-use crate::protocol::peer::{
-    BULK_ALPN, MAX_PEER_FRAME_BYTES, PEER_ALPN, PEER_VERSION, PeerFrame, Preamble, encode_frame,
-};
+use super::{Echo, Held, Node, Raw, clock, directory_of, key, loopback, network_id, pair, peer_at, preamble_to};
+use crate::network::{ConnectionDirectory, NetworkSettings};
+use crate::protocol::peer::{BULK_ALPN, MAX_PEER_FRAME_BYTES, PEER_ALPN, PEER_VERSION, PeerFrame, Preamble};
 
 const MEMBER: u32 = 100;
 const STRANGER: u32 = 200;
@@ -31,23 +29,9 @@ fn node() -> Node {
 }
 
 fn directory() -> ConnectionDirectory {
-    let peer = |slot| PeerAddress {
-        slot: Slot(slot),
-        key: key(slot).public(),
-        address: "127.0.0.1:9".to_owned(),
-    };
     ConnectionDirectory {
-        peers: vec![peer(1), peer(9)],
-        members: BTreeSet::from([key(MEMBER).public()]),
-    }
-}
-
-fn preamble() -> Preamble {
-    Preamble {
-        version: PEER_VERSION,
-        network: network_id(),
-        from: Slot(1),
-        to: Slot(5),
+        peers: [1, 9].map(|slot| peer_at(slot, "127.0.0.1:9".to_owned())).into(),
+        ..directory_of(&[MEMBER])
     }
 }
 
@@ -82,7 +66,7 @@ async fn members_are_no_peers_and_peers_no_members() {
     ] {
         let raw = Raw::connect(&node, who, alpn).await;
         if code == CloseCode::Replaced {
-            raw.say(&[framed(&preamble()), framed(&[0_u8; 32])].concat()).await;
+            raw.say(&[framed(&preamble_to(5)), framed(&[0_u8; 32])].concat()).await;
         }
         assert_eq!(raw.code().await, Some(code), "{who} over {alpn:?}");
     }
@@ -92,10 +76,7 @@ async fn members_are_no_peers_and_peers_no_members() {
 async fn another_protocol_or_another_key_ends_in_the_handshake() {
     let node = node();
     for (expected, alpn) in [(5, b"quipu-client/9".as_slice()), (6, CLIENT_ALPN)] {
-        let (endpoint, config) = Raw::parts(Raw::tls(MEMBER, expected, alpn));
-        let connecting = endpoint
-            .connect_with(config, node.network.local_addr(), SERVER_NAME)
-            .unwrap();
+        let connecting = Raw::dial(node.network.local_addr(), Raw::tls(MEMBER, expected, alpn));
         assert!(connecting.await.is_err());
     }
 }
@@ -103,26 +84,15 @@ async fn another_protocol_or_another_key_ends_in_the_handshake() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_preamble_of_another_network_version_or_node_is_refused() {
     let mut node = node();
-    let other = NetworkId(Hash::from_bytes([8; 32]));
-    let wrong = [
-        Preamble {
-            network: other,
-            ..preamble()
-        },
-        Preamble {
-            version: PEER_VERSION + 1,
-            ..preamble()
-        },
-        Preamble {
-            from: Slot(2),
-            ..preamble()
-        },
-        Preamble {
-            to: Slot(6),
-            ..preamble()
-        },
+    let mistakes: [fn(&mut Preamble); 4] = [
+        |preamble| preamble.network = NetworkId(Hash::from_bytes([8; 32])),
+        |preamble| preamble.version = PEER_VERSION + 1,
+        |preamble| preamble.from = Slot(2),
+        |preamble| preamble.to = Slot(6),
     ];
-    for wrong in wrong {
+    for mistake in mistakes {
+        let mut wrong = preamble_to(5);
+        mistake(&mut wrong);
         let raw = Raw::connect(&node, 1, PEER_ALPN).await;
         let _stream = raw.say(&framed(&wrong)).await;
         assert_eq!(raw.code().await, Some(CloseCode::Protocol), "{wrong:?}");
@@ -139,7 +109,7 @@ async fn an_invalid_frame_closes_the_session() {
     trailing[3] += 1;
     for wrong in [announced.to_vec(), vec![0, 0, 0, 1, 99], vec![0, 0, 0, 0], trailing] {
         let raw = Raw::connect(&node, 1, PEER_ALPN).await;
-        let mut stream = raw.say(&framed(&preamble())).await;
+        let mut stream = raw.say(&framed(&preamble_to(5))).await;
         let session = node.up().await;
         stream.write_all(&framed(&clock(7))).await.unwrap();
         assert_eq!(node.frame(session).await, clock(7));
@@ -153,10 +123,10 @@ async fn an_invalid_frame_closes_the_session() {
 async fn the_newer_connection_of_a_peer_replaces_the_older() {
     let mut node = node();
     let old = Raw::connect(&node, 1, PEER_ALPN).await;
-    let _stream = old.say(&framed(&preamble())).await;
+    let _stream = old.say(&framed(&preamble_to(5))).await;
     let first = node.up().await;
     let new = Raw::connect(&node, 1, PEER_ALPN).await;
-    let _other = new.say(&framed(&preamble())).await;
+    let _other = new.say(&framed(&preamble_to(5))).await;
     node.down(first).await;
     assert!(node.up().await > first);
     assert_eq!(old.code().await, Some(CloseCode::Replaced));
@@ -167,11 +137,7 @@ async fn a_key_that_leaves_the_directory_is_disconnected() {
     let (mut one, first, mut two, second) = pair().await;
     let mut changed = two.address();
     changed.key = key(77).public();
-    let peers = vec![changed];
-    one.directory.send_replace(Arc::new(ConnectionDirectory {
-        peers,
-        ..ConnectionDirectory::default()
-    }));
+    one.know(changed);
     one.down(first).await;
     two.down(second).await;
 
@@ -211,8 +177,7 @@ async fn no_early_data_for_a_client_that_tries() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_beyond_the_cap_are_answered_busy() {
     let held = Arc::new(Held::default());
-    let calls: Arc<dyn crate::network::RequestHandler> = Arc::<Held>::clone(&held);
-    let node = Node::start_at(loopback(), 5, directory_of(&[MEMBER]), calls);
+    let node = Node::start_at(loopback(), 5, directory_of(&[MEMBER]), Arc::<Held>::clone(&held));
     let raw = Raw::connect(&node, MEMBER, CLIENT_ALPN).await;
     let (mut sending, receiving) = raw.connection.open_bi().await.unwrap();
     let cap = u64::try_from(quipu_client::protocol::MAX_PENDING_REQUESTS).unwrap();
@@ -286,8 +251,7 @@ async fn clients_are_counted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_calls_are_answered_while_the_node_stops() {
     let held = Arc::new(Held::default());
-    let calls: Arc<dyn crate::network::RequestHandler> = Arc::<Held>::clone(&held);
-    let node = Node::start_at(loopback(), 5, directory_of(&[MEMBER]), calls);
+    let node = Node::start_at(loopback(), 5, directory_of(&[MEMBER]), Arc::<Held>::clone(&held));
     let raw = Raw::connect(&node, MEMBER, CLIENT_ALPN).await;
     let (mut sending, receiving) = raw.connection.open_bi().await.unwrap();
     request_status(&mut sending, 4).await;
@@ -305,10 +269,10 @@ async fn waiting_calls_are_answered_while_the_node_stops() {
 async fn a_bulk_connection_joins_the_session_that_it_names_and_may_be_renewed() {
     let mut node = node();
     let main = Raw::connect(&node, 1, PEER_ALPN).await;
-    let _stream = main.say(&framed(&preamble())).await;
+    let _stream = main.say(&framed(&preamble_to(5))).await;
     let session = node.up().await;
     let tag = main.session_tag();
-    let hello = [framed(&preamble()), framed(&tag)].concat();
+    let hello = [framed(&preamble_to(5)), framed(&tag)].concat();
     let mut last = None;
     for number in 0..3 {
         let bulk = Raw::connect(&node, 1, BULK_ALPN).await;
@@ -319,11 +283,7 @@ async fn a_bulk_connection_joins_the_session_that_it_names_and_may_be_renewed() 
         let mut answers = FrameReader::new(answers, 100_000);
         assert!(answers.next_value::<Preamble>().await.unwrap().is_some());
         assert_eq!(answers.next_value::<[u8; 32]>().await.unwrap(), Some(tag));
-        let sent = node
-            .network
-            .peers()
-            .send(Slot(1), session, StreamClass::Bulk, encode_frame(&clock(100 + number)));
-        assert!(sent);
+        assert!(node.send(1, session, StreamClass::Bulk, &clock(100 + number)));
         assert_eq!(
             answers.next_value::<PeerFrame>().await.unwrap(),
             Some(clock(100 + number))
@@ -347,30 +307,16 @@ async fn a_bulk_connection_joins_the_session_that_it_names_and_may_be_renewed() 
 async fn a_flood_of_handshakes_passes() {
     let mut settings = NetworkSettings::new(loopback(), Slot(5), network_id());
     settings.max_handshakes = 2;
-    let node = Arc::new(Node::start_with(settings, directory(), Arc::new(Echo)));
+    let node = Node::start_with(settings, directory(), Arc::new(Echo));
     let address = node.network.local_addr();
-    let flood: Vec<_> = (0..40)
-        .map(|_| {
-            let tls = Raw::tls(STRANGER, 5, CLIENT_ALPN);
-            tokio::spawn(async move {
-                let (endpoint, config) = Raw::parts(tls);
-                endpoint
-                    .connect_with(config, address, SERVER_NAME)
-                    .unwrap()
-                    .await
-                    .is_ok()
-            })
-        })
-        .collect();
-    let mut through = 0;
-    for one in flood {
-        through += u32::from(one.await.unwrap());
-    }
+    let stranger = |tls| async move { u32::from(Raw::dial(address, tls).await.is_ok()) };
+    let flood = JoinSet::from_iter((0..40).map(|_| stranger(Raw::tls(STRANGER, 5, CLIENT_ALPN))));
+    let through: u32 = flood.join_all().await.into_iter().sum();
     println!("{through} of 40 strangers finished a handshake");
     // A client's handshake ends before the node's does, so the strangers may hold both permits until their timeout.
     let admitted = async {
         loop {
-            match Raw::try_connect(&node, MEMBER, CLIENT_ALPN).await {
+            match Raw::dial(address, Raw::tls(MEMBER, 5, CLIENT_ALPN)).await {
                 Ok(member) => return member,
                 Err(_) => sleep(Duration::from_millis(50)).await,
             }

@@ -9,7 +9,7 @@ use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quipu_client::protocol::{
@@ -24,9 +24,10 @@ use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::transaction::SignedTransaction;
+use tokio::task::JoinSet;
 
-use crate::network::tests::{Echo, Held, Node, key, loopback, network_id};
-use crate::network::{ConnectionDirectory, NetworkSettings, RequestHandler};
+use crate::network::tests::{Echo, Held, Node, directory_of, key, loopback, network_id};
+use crate::network::{NetworkSettings, RequestHandler};
 use crate::protocol::responder::Responder;
 use crate::sync::peer_set::tests::status;
 
@@ -34,22 +35,15 @@ use crate::sync::peer_set::tests::status;
 const MEMBER: u32 = 100;
 const LONG: Duration = Duration::from_secs(10);
 
-fn members() -> ConnectionDirectory {
-    ConnectionDirectory {
-        peers: vec![],
-        members: BTreeSet::from([key(MEMBER).public()]),
-    }
-}
-
 fn node(slot: u32, calls: Arc<dyn RequestHandler>) -> Node {
-    Node::start_at(loopback(), slot, members(), calls)
+    Node::start_at(loopback(), slot, directory_of(&[MEMBER]), calls)
 }
 
 /// A node whose connections outlast [`LONG`] in silence, so that a client must notice its death by other means.
 fn patient_node(slot: u32, calls: Arc<dyn RequestHandler>) -> Node {
     let mut settings = NetworkSettings::new(loopback(), Slot(slot), network_id());
     settings.idle_timeout = Duration::from_secs(60);
-    Node::start_with(settings, members(), calls)
+    Node::start_with(settings, directory_of(&[MEMBER]), calls)
 }
 
 fn endpoint(node: &Node) -> Endpoint {
@@ -63,7 +57,10 @@ fn endpoint(node: &Node) -> Endpoint {
 }
 
 fn client(nodes: &[&Node]) -> Client {
-    let endpoints = nodes.iter().map(|node| endpoint(node)).collect();
+    client_of(nodes.iter().map(|node| endpoint(node)).collect())
+}
+
+fn client_of(endpoints: Vec<Endpoint>) -> Client {
     Client::new(endpoints, &key(MEMBER), ClientSettings::default()).unwrap()
 }
 
@@ -89,6 +86,18 @@ async fn connect(client: &Client, first: &Node) {
         .unwrap();
 }
 
+/// Starts `count` tasks. Each gets its number and a clone of `client`.
+fn spawn_callers<F>(client: &Client, count: u64, caller: impl Fn(Client, u64) -> F) -> JoinSet<()>
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    (0..count).map(|number| caller(client.clone(), number)).collect()
+}
+
+async fn ask_status(client: &Client) -> ResponseBody {
+    client.call(RequestBody::Status, LONG).await.unwrap()
+}
+
 fn numbered(number: u64) -> RequestBody {
     RequestBody::Await { after: Height(number) }
 }
@@ -97,26 +106,16 @@ fn numbered(number: u64) -> RequestBody {
 async fn a_thousand_calls_share_a_connection() {
     let node = node(1, Arc::new(Echo));
     let client = client(&[&node]);
-    let calls: Vec<_> = (0..1000)
-        .map(|number| {
-            let client = client.clone();
-            tokio::spawn(async move {
-                // `Await` is bounded, so half of them look a transaction up instead.
-                let id = TransactionId(Hash::from_bytes([1; 32]));
-                let call = RequestBody::Lookup { id, expires_at: None };
-                let call = if number % 16 == 0 { numbered(number) } else { call };
-                let expected = if number % 16 == 0 {
-                    ResponseBody::NotFound { height: Height(number) }
-                } else {
-                    ResponseBody::Pending
-                };
-                assert_eq!(client.call(call, LONG).await.unwrap(), expected);
-            })
-        })
-        .collect();
-    for call in calls {
-        call.await.unwrap();
-    }
+    let callers = spawn_callers(&client, 1000, |client, number| async move {
+        // `Await` is bounded, so most of them look a transaction up instead.
+        let id = TransactionId(Hash::from_bytes([1; 32]));
+        let (call, expected) = match number % 16 {
+            0 => (numbered(number), ResponseBody::NotFound { height: Height(number) }),
+            _ => (RequestBody::Lookup { id, expires_at: None }, ResponseBody::Pending),
+        };
+        assert_eq!(client.call(call, LONG).await.unwrap(), expected);
+    });
+    callers.join_all().await;
     assert_eq!(node.network.clients(), 1);
     client.close().await;
 }
@@ -139,19 +138,14 @@ async fn a_client_goes_on_elsewhere_when_a_node_is_killed() {
     let (one, two) = (node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
     let client = client(&[&one, &two]);
     connect(&client, &one).await;
-    client.call(RequestBody::Status, LONG).await.unwrap();
+    ask_status(&client).await;
     assert_eq!((one.network.clients(), two.network.clients()), (1, 0));
     one.kill().await;
     let begun = Instant::now();
-    let calls: Vec<_> = (0..100)
-        .map(|_| {
-            let client = client.clone();
-            tokio::spawn(async move { client.call(RequestBody::Status, LONG).await.unwrap() })
-        })
-        .collect();
-    for call in calls {
-        assert_eq!(call.await.unwrap(), ResponseBody::Pending);
-    }
+    let callers = spawn_callers(&client, 100, |client, _| async move {
+        assert_eq!(ask_status(&client).await, ResponseBody::Pending);
+    });
+    callers.join_all().await;
     println!("100 calls were answered elsewhere after {:?}", begun.elapsed());
     assert!(begun.elapsed() < Duration::from_secs(3));
     assert_eq!(
@@ -166,9 +160,9 @@ async fn a_node_that_does_not_even_acknowledge_is_left_though_answers_may_take_l
     let (one, two) = (patient_node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
     let client = patient_client(vec![endpoint(&one), endpoint(&two)]);
     connect(&client, &one).await;
-    client.call(RequestBody::Status, LONG).await.unwrap();
+    ask_status(&client).await;
     one.kill().await;
-    client.call(RequestBody::Status, LONG).await.unwrap();
+    ask_status(&client).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -205,7 +199,7 @@ async fn a_node_that_swallows_packets_is_left() {
         key: key(1).public(),
     };
     let client = patient_client(vec![dead, endpoint(&two)]);
-    client.call(RequestBody::Status, LONG).await.unwrap();
+    ask_status(&client).await;
     let error = client
         .call_node(Slot(1), RequestBody::Status, Duration::from_millis(1500))
         .await
@@ -218,15 +212,11 @@ async fn a_node_that_swallows_packets_is_left() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_client_leaves_a_node_that_never_responds() {
-    let held: Arc<dyn RequestHandler> = Arc::new(Held::default());
-    let (one, two) = (node(1, held), node(2, Arc::new(Echo)));
+    let (one, two) = (node(1, Arc::new(Held::default())), node(2, Arc::new(Echo)));
     let client = client(&[&one, &two]);
     connect(&client, &one).await;
     let begun = Instant::now();
-    assert_eq!(
-        client.call(RequestBody::Status, LONG).await.unwrap(),
-        ResponseBody::Pending
-    );
+    assert_eq!(ask_status(&client).await, ResponseBody::Pending);
     assert!(begun.elapsed() >= Duration::from_secs(1));
     assert!(begun.elapsed() < Duration::from_secs(2));
 }
@@ -244,18 +234,13 @@ fn a_node_is_not_left_because_this_process_stood_still() {
     let client = client(&[&one, &two]);
     clients.block_on(async {
         connect(&client, &one).await;
-        client.call(RequestBody::Status, LONG).await.unwrap();
+        ask_status(&client).await;
         for _ in 0..8 {
-            let calls: Vec<_> = (0..50)
-                .map(|_| {
-                    let client = client.clone();
-                    tokio::spawn(async move { client.call(RequestBody::Status, LONG).await })
-                })
-                .collect();
+            let callers = spawn_callers(&client, 50, |client, _| async move {
+                assert_eq!(ask_status(&client).await, executed());
+            });
             tokio::spawn(async { std::thread::sleep(Duration::from_millis(1200)) });
-            for call in calls {
-                assert_eq!(call.await.unwrap(), Ok(executed()));
-            }
+            callers.join_all().await;
         }
     });
 }
@@ -267,7 +252,7 @@ async fn another_key_than_named_is_not_spoken_to() {
         key: key(3).public(),
         ..endpoint(&one)
     };
-    let client = Client::new(vec![wrong], &key(MEMBER), ClientSettings::default()).unwrap();
+    let client = client_of(vec![wrong]);
     let error = client
         .call(RequestBody::Status, Duration::from_millis(500))
         .await
@@ -276,32 +261,39 @@ async fn another_key_than_named_is_not_spoken_to() {
     assert_eq!(one.network.clients(), 0);
 }
 
-/// Answers each submission with the next of a list; the last one stays.
-struct Scripted(std::sync::Mutex<Vec<ResponseBody>>);
+/// Answers each request with the result of a closure, after the delay that the closure returns.
+struct Answering<F>(F);
 
-impl Scripted {
-    fn next(&self) -> ResponseBody {
-        let mut answers = self.0.lock().unwrap();
-        if answers.len() > 1 {
-            answers.remove(0)
-        } else {
-            answers[0].clone()
-        }
+impl<F: Fn(RequestBody) -> (Duration, ResponseBody) + Send + Sync + 'static> RequestHandler for Answering<F> {
+    fn submit(&self, _: PublicKey, transaction: Vec<u8>, reply: Responder) {
+        let response = delayed(self.0(RequestBody::Submit { transaction }));
+        tokio::spawn(async move { reply.respond(response.await) });
+    }
+
+    fn call(&self, _: PublicKey, request: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
+        Box::pin(delayed(self.0(request)))
     }
 }
 
-impl RequestHandler for Scripted {
-    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Responder) {
-        reply.respond(self.next());
+async fn delayed((delay, response): (Duration, ResponseBody)) -> ResponseBody {
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
     }
-
-    fn call(&self, _caller: PublicKey, _call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        Box::pin(std::future::ready(self.next()))
-    }
+    response
 }
 
+/// A node that answers each request at once.
+fn answering(slot: u32, answer: impl Fn(RequestBody) -> ResponseBody + Send + Sync + 'static) -> Node {
+    let handler = Answering(move |request| (Duration::ZERO, answer(request)));
+    node(slot, Arc::new(handler))
+}
+
+/// A node that gives the `answers` in order, and then repeats the last one.
 fn scripted(slot: u32, answers: Vec<ResponseBody>) -> Node {
-    node(slot, Arc::new(Scripted(std::sync::Mutex::new(answers))))
+    let (count, last) = (AtomicUsize::new(0), answers.len() - 1);
+    answering(slot, move |_| {
+        answers[count.fetch_add(1, Ordering::Relaxed).min(last)].clone()
+    })
 }
 
 fn transaction() -> SignedTransaction {
@@ -351,27 +343,19 @@ async fn a_client_returns_to_the_leader_after_a_failover() {
     quipu_testkit::wait_for_async("the client returns to the leader", prefers_leader).await;
 }
 
-/// Executes every transaction, as a follower does too, and names the node in this slot as the leader.
-struct LedBy(AtomicU32);
-
-impl RequestHandler for LedBy {
-    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Responder) {
-        reply.respond(executed());
-    }
-
-    fn call(&self, _caller: PublicKey, _call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        Box::pin(std::future::ready(led_by(Slot(self.0.load(Ordering::Relaxed)))))
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_only_submits_follows_the_leader_without_a_failover() {
-    let handler = Arc::new(LedBy(AtomicU32::new(0)));
-    let [one, two] = [1, 2].map(|slot| node(slot, Arc::<LedBy>::clone(&handler)));
+    static LEADER: AtomicU32 = AtomicU32::new(0);
+    // A follower executes every transaction too.
+    let answer = |request| match request {
+        RequestBody::Submit { .. } => executed(),
+        _ => led_by(Slot(LEADER.load(Ordering::Relaxed))),
+    };
+    let [one, two] = [1, 2].map(|slot| answering(slot, answer));
     let client = patient_client(vec![endpoint(&one), endpoint(&two)]);
     connect(&client, &one).await;
     for (slot, index) in [(2, 1), (1, 0)] {
-        handler.0.store(slot, Ordering::Relaxed);
+        LEADER.store(slot, Ordering::Relaxed);
         let prefers_leader = async || {
             assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
             (client.preferred_index() == index)
@@ -379,22 +363,6 @@ async fn a_client_that_only_submits_follows_the_leader_without_a_failover() {
                 .ok_or("it prefers the follower")
         };
         quipu_testkit::wait_for_async("the client follows the leader", prefers_leader).await;
-    }
-}
-
-/// Takes its time to execute what it gets, and says that the first node leads.
-struct Slow;
-
-impl RequestHandler for Slow {
-    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Responder) {
-        tokio::spawn(async {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            reply.respond(executed());
-        });
-    }
-
-    fn call(&self, _caller: PublicKey, _call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        Box::pin(std::future::ready(led_by(Slot(1))))
     }
 }
 
@@ -433,23 +401,22 @@ async fn bound() -> Arc<tokio::net::UdpSocket> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_prefers_a_distant_leader_to_a_follower_that_connects_first() {
-    let [leader, other] = [1, 2].map(|slot| node(slot, Arc::new(Slow)));
+    let answer = |request| match request {
+        RequestBody::Submit { .. } => (Duration::from_millis(100), executed()),
+        _ => (Duration::ZERO, led_by(Slot(1))),
+    };
+    let [leader, other] = [1, 2].map(|slot| node(slot, Arc::new(Answering(answer))));
     let far = Endpoint {
         address: slow_way(leader.address().address.parse().unwrap(), Duration::from_millis(90)).await,
         ..endpoint(&leader)
     };
-    let client = Client::new(vec![endpoint(&other), far], &key(MEMBER), ClientSettings::default()).unwrap();
+    let client = client_of(vec![endpoint(&other), far]);
     connect(&client, &other).await;
-    client.call(RequestBody::Status, LONG).await.unwrap();
-    let callers: Vec<_> = (0..20_u64)
-        .map(|number| {
-            let client = client.clone();
-            tokio::spawn(async move {
-                tokio::time::sleep(Duration::from_millis(number * 5)).await;
-                while client.submit(&transaction(), LONG).await.unwrap() == executed() {}
-            })
-        })
-        .collect();
+    ask_status(&client).await;
+    let mut callers = spawn_callers(&client, 20, |client, number| async move {
+        tokio::time::sleep(Duration::from_millis(number * 5)).await;
+        while client.submit(&transaction(), LONG).await.unwrap() == executed() {}
+    });
     let prefers_leader = || leader.network.clients() > 0 && client.preferred_index() == 1;
     let (begun, mut times) = (Instant::now(), 0);
     // What was under way elsewhere is answered meanwhile.
@@ -458,7 +425,7 @@ async fn a_client_prefers_a_distant_leader_to_a_follower_that_connects_first() {
         times = if prefers_leader() { times + 1 } else { 0 };
         assert!(begun.elapsed() < LONG, "it stays with who only passes on");
     }
-    callers.iter().for_each(tokio::task::JoinHandle::abort);
+    callers.abort_all();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -486,8 +453,7 @@ async fn a_refusal_is_final_only_where_no_other_node_may_have_taken_it() {
 
     // The first node takes it and is then gone; the second has not heard of it and calls it expired.
     let held = Arc::new(Held::default());
-    let calls: Arc<dyn RequestHandler> = Arc::<Held>::clone(&held);
-    let one = node(1, calls);
+    let one = node(1, Arc::<Held>::clone(&held));
     let two = scripted(2, vec![ResponseBody::Rejected(expired.clone())]);
     let client = client(&[&one, &two]);
     connect(&client, &one).await;
@@ -524,24 +490,8 @@ async fn a_fresh_client_does_not_wait_for_a_first_node_that_is_away() {
     let (one, two) = (node(1, Arc::new(Echo)), node(2, Arc::new(Echo)));
     let client = patient_client(vec![endpoint(&one), endpoint(&two)]);
     one.kill().await;
-    client.call(RequestBody::Status, LONG).await.unwrap();
+    ask_status(&client).await;
     client.close().await;
-}
-
-/// Counts what it answers, so that a measurement is not only the client's word.
-#[derive(Default)]
-struct Counting(AtomicU64);
-
-impl RequestHandler for Counting {
-    fn submit(&self, _caller: PublicKey, _transaction: Vec<u8>, reply: Responder) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        reply.respond(ResponseBody::Pending);
-    }
-
-    fn call(&self, _caller: PublicKey, _call: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        Box::pin(std::future::ready(ResponseBody::Pending))
-    }
 }
 
 /// CPU time of this process so far, s: unlike a rate it does not depend on who else uses the machine.
@@ -555,37 +505,30 @@ fn cpu_seconds() -> f64 {
 /// Makes `each` small calls from each of `window` callers; gives how many a second.
 async fn round_trips(client: &Client, window: u32, each: u32) -> f64 {
     let begun = Instant::now();
-    let callers: Vec<_> = (0..window)
-        .map(|_| {
-            let client = client.clone();
-            tokio::spawn(async move {
-                for _ in 0..each {
-                    assert_eq!(
-                        client.call(RequestBody::Status, LONG).await.unwrap(),
-                        ResponseBody::Pending
-                    );
-                }
-            })
-        })
-        .collect();
-    for caller in callers {
-        caller.await.unwrap();
-    }
+    let callers = spawn_callers(client, window.into(), |client, _| async move {
+        for _ in 0..each {
+            assert_eq!(ask_status(&client).await, ResponseBody::Pending);
+        }
+    });
+    callers.join_all().await;
     f64::from(window * each) / begun.elapsed().as_secs_f64()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn small_calls_are_cheap() {
-    let counting = Arc::new(Counting::default());
-    let calls: Arc<dyn RequestHandler> = Arc::<Counting>::clone(&counting);
-    let one = node(1, calls);
+    // The node counts what it answers, so that a measurement is not only the client's word.
+    static SERVED: AtomicU64 = AtomicU64::new(0);
+    let one = answering(1, |_| {
+        SERVED.fetch_add(1, Ordering::Relaxed);
+        ResponseBody::Pending
+    });
     let client = client(&[&one]);
     // QUIPU_MEASURE=20 makes a measurement of it; run it in a process of its own then.
     let times: u32 = std::env::var("QUIPU_MEASURE").map_or(1, |times| times.parse().unwrap());
     for (window, each) in [(1, 1000), (10, 300), (100, 100), (1000, 10), (10_000, 2)] {
-        let (cpu, before) = (cpu_seconds(), counting.0.load(Ordering::Relaxed));
+        let (cpu, before) = (cpu_seconds(), SERVED.load(Ordering::Relaxed));
         let rate = round_trips(&client, window, each * times).await;
-        let (total, served) = (window * each * times, counting.0.load(Ordering::Relaxed) - before);
+        let (total, served) = (window * each * times, SERVED.load(Ordering::Relaxed) - before);
         let cost = (cpu_seconds() - cpu) / f64::from(total) * 1e6;
         println!("{window} in flight: {rate:.0}/s, {cost:.1} us of CPU a call, {served} served of {total}");
         assert!(served >= u64::from(total), "every call was served");

@@ -11,26 +11,20 @@ use quipu_crypto::id::{Slot, TransactionId};
 use quipu_ledger::governance::Level;
 use tokio::time::timeout;
 
-use super::{Node, Raw, clock, network_id, pair};
+use super::{Node, Raw, clock, pair, preamble_to};
 use crate::network::fence::UPGRADE_NEEDED;
-use crate::protocol::peer::{BULK_ALPN, PEER_ALPN, PEER_VERSION, Preamble, encode_frame};
+use crate::protocol::peer::{BULK_ALPN, PEER_ALPN, Preamble, encode_frame};
 use crate::protocol::peer_extension::{ExtendedPeerFrame, PEER_ALPN_2, UpgradeBlockers};
 
 /// Node 2, which waits for node 1 to dial it.
 pub(super) fn acceptor() -> Node {
     let node = Node::start(2);
-    node.know(&[&Node::start(1)]);
+    node.know(Node::start(1).address());
     node
 }
 
 pub(super) fn preamble() -> Vec<u8> {
-    let preamble = Preamble {
-        version: PEER_VERSION,
-        network: network_id(),
-        from: Slot(1),
-        to: Slot(2),
-    };
-    framed(&preamble).to_vec()
+    framed(&preamble_to(2)).to_vec()
 }
 
 fn refusal() -> ExtendedPeerFrame {

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use quipu_client::protocol::CloseCode;
 use quipu_consensus::input::SessionId;
 use quipu_consensus::output::StreamClass;
-use quipu_crypto::id::Slot;
 
-use super::{Echo, Node, clock, pair, read_height};
-use crate::network::{ConnectionDirectory, PeerEvent};
+use super::{Echo, Node, clock, directory_with, pair, read_height};
+use crate::network::PeerEvent;
 use crate::protocol::peer::{PeerFrame, TransactionBytes, encode_frame};
 
 /// Bytes that begin with a number.
@@ -50,18 +49,8 @@ async fn frames_arrive_in_order_for_each_class() {
     let (mut one, first, mut two, second) = pair().await;
     exchange(&one, first, &mut two, second, 300).await;
     exchange(&two, second, &mut one, first, 300).await;
-    assert!(
-        !one.network
-            .peers()
-            .send(Slot(2), second, StreamClass::Log, encode_frame(&clock(1))),
-        "another session"
-    );
-    assert!(
-        !one.network
-            .peers()
-            .send(Slot(3), first, StreamClass::Log, encode_frame(&clock(1))),
-        "another slot"
-    );
+    assert!(!one.send(2, second, StreamClass::Log, &clock(1)), "another session");
+    assert!(!one.send(3, first, StreamClass::Log, &clock(1)), "another slot");
 }
 
 /// Drops a node as kill -9 would, as far as its peer can tell, and starts it again at the same address.
@@ -69,11 +58,7 @@ async fn restart(mut stays: Node, session: SessionId, goes: Node) {
     let (slot, peer) = (goes.slot.0, stays.address());
     let address = goes.kill().await;
     let begun = Instant::now();
-    let directory = ConnectionDirectory {
-        peers: vec![peer],
-        ..ConnectionDirectory::default()
-    };
-    let mut back = Node::start_at(address, slot, directory, Arc::new(Echo));
+    let mut back = Node::start_at(address, slot, directory_with(peer), Arc::new(Echo));
     stays.down(session).await;
     let again = stays.up().await;
     assert!(again > session);
@@ -107,16 +92,12 @@ async fn a_closing_node_reports_down_on_both_sides() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_takes_nothing_fills_bounded_queues_and_loses_no_order() {
     let (one, first, mut two, second) = pair().await;
-    let big = |number: u64| encode_frame(&PeerFrame::Forward(vec![numbered(number, 1_000_000)]));
+    let big = |number: u64| PeerFrame::Forward(vec![numbered(number, 1_000_000)]);
     // The test does not read node 2's events: its event queue, its windows and node 1's queue fill, in that order.
     let mut accepted = 0;
     let mut refused_since = None;
     while refused_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(500)) {
-        if one
-            .network
-            .peers()
-            .send(Slot(2), first, StreamClass::Log, big(accepted))
-        {
+        if one.send(2, first, StreamClass::Log, &big(accepted)) {
             accepted += 1;
             refused_since = None;
         } else {
@@ -132,12 +113,7 @@ async fn a_peer_that_takes_nothing_fills_bounded_queues_and_loses_no_order() {
         };
         assert_eq!(items[0].as_slice().first_chunk(), Some(&number.to_be_bytes()));
     }
-    assert!(
-        one.network
-            .peers()
-            .send(Slot(2), first, StreamClass::Log, big(accepted)),
-        "and on it goes"
-    );
+    assert!(one.send(2, first, StreamClass::Log, &big(accepted)), "and on it goes");
     two.frame(second).await;
 }
 
@@ -148,9 +124,9 @@ async fn a_burst_of_large_frames_on_a_fresh_connection_arrives_both_ways() {
     for _ in 0..8 {
         let (mut one, first, mut two, second) = pair().await;
         for number in 0..BURST {
-            let big = encode_frame(&PeerFrame::Forward(vec![numbered(number, 600_000)]));
-            assert!(one.network.peers().send(Slot(2), first, StreamClass::Log, big.clone()));
-            assert!(two.network.peers().send(Slot(1), second, StreamClass::Log, big));
+            let big = PeerFrame::Forward(vec![numbered(number, 600_000)]);
+            assert!(one.send(2, first, StreamClass::Log, &big));
+            assert!(two.send(1, second, StreamClass::Log, &big));
         }
         for (node, session) in [(&mut one, first), (&mut two, second)] {
             for number in 0..BURST {

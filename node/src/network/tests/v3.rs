@@ -13,10 +13,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::levels::{acceptor, preamble};
-use super::{Echo, Node, Raw, clock, key, loopback, network_id};
-use crate::network::{
-    ConnectionDirectory, InboundEvent, InboundSender, Network, NetworkSettings, PeerAddress, PeerEvent, Peers,
-};
+use super::{Echo, Node, Raw, clock, directory_with, key, loopback, network_id, peer_at};
+use crate::network::{InboundEvent, InboundSender, Network, NetworkSettings, PeerEvent, Peers};
 use crate::protocol::peer::{PEER_ALPN, Preamble, encode_frame};
 use crate::protocol::peer_extension::PEER_ALPN_2;
 use crate::protocol::peer_v3::PeerFrameV3;
@@ -28,22 +26,12 @@ const fn heartbeat(round: u64) -> PeerFrameV3 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_of_all_versions_arrive_in_the_order_of_their_stream() {
     let mut sender = Node::start(1);
-    let (_directory, directory) = watch::channel(Arc::new(ConnectionDirectory {
-        peers: vec![sender.address()],
-        ..ConnectionDirectory::default()
-    }));
+    let (_directory, directory) = watch::channel(Arc::new(directory_with(sender.address())));
     let (events, mut inbound) = mpsc::channel(1);
     let (peers, events) = (Peers::new(Level::INITIAL), InboundSender::All(events, None));
     let settings = NetworkSettings::new(loopback(), Slot(2), network_id());
     let receiver = Network::start_with(peers, settings, &key(2), directory, events, Arc::new(Echo)).unwrap();
-    sender.directory.send_replace(Arc::new(ConnectionDirectory {
-        peers: vec![PeerAddress {
-            slot: Slot(2),
-            key: key(2).public(),
-            address: receiver.local_addr().to_string(),
-        }],
-        ..ConnectionDirectory::default()
-    }));
+    sender.know(peer_at(2, receiver.local_addr().to_string()));
     let session = sender.up().await;
     let frames = || (0..300).flat_map(|n| [heartbeat(n).encode(), encode_frame(&clock(n))]);
     for frame in frames() {

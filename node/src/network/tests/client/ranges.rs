@@ -80,8 +80,7 @@ fn reversed() -> KeyRange {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reverse_scan_skips_an_old_node_and_stays_at_one_height() {
     let new = node(2, Arc::new(Growing(AtomicU64::new(5))));
-    let endpoints = vec![start_old_node(1), endpoint(&new)];
-    let client = Client::new(endpoints, &key(MEMBER), ClientSettings::default()).unwrap();
+    let client = client_of(vec![start_old_node(1), endpoint(&new)]);
     client.call_node(Slot(1), RequestBody::Status, LONG).await.unwrap();
     let listing = client
         .scan_range(&reversed(), &ReadOptions::default(), LONG)
@@ -93,7 +92,7 @@ async fn a_reverse_scan_skips_an_old_node_and_stays_at_one_height() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_nodes_alone_give_an_error_and_keep_their_connection() {
-    let client = Client::new(vec![start_old_node(1)], &key(MEMBER), ClientSettings::default()).unwrap();
+    let client = client_of(vec![start_old_node(1)]);
     let (range, options) = (reversed(), ReadOptions::default());
     let error = client.scan_range(&range, &options, LONG).await.unwrap_err();
     assert!(

@@ -6,28 +6,6 @@ use quipu_ledger::block::Block;
 use super::*;
 use crate::sync::peer_set::tests::chain::{Chain, LAST};
 
-/// Answers each request with the result of a closure, after the delay that the closure returns.
-struct Answering<F>(F);
-
-impl<F: Fn(RequestBody) -> (Duration, ResponseBody) + Send + Sync + 'static> RequestHandler for Answering<F> {
-    fn submit(&self, _: PublicKey, _: Vec<u8>, _: Responder) {}
-
-    fn call(&self, _: PublicKey, request: RequestBody) -> Pin<Box<dyn Future<Output = ResponseBody> + Send + '_>> {
-        let (delay, response) = self.0(request);
-        Box::pin(async move {
-            tokio::time::sleep(delay).await;
-            response
-        })
-    }
-}
-
-fn answering(slot: u32, answer: impl Fn(RequestBody) -> ResponseBody + Send + Sync + 'static) -> Node {
-    node(
-        slot,
-        Arc::new(Answering(move |request| (Duration::ZERO, answer(request)))),
-    )
-}
-
 fn requested(request: &RequestBody) -> usize {
     let RequestBody::Block { height: Some(height) } = request else {
         panic!("unexpected request {request:?}")
