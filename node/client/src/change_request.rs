@@ -282,18 +282,21 @@ mod tests {
 
     use super::*;
 
-    fn recovery() -> RequestFile<SignedRecovery> {
-        let key = SecretKey::from_seed([1; 32]);
+    /// Block 0 of a development network. The keys of its node and its administrator have the seeds 1 and 2.
+    pub(super) fn genesis() -> Block {
+        let [key, administrator, client] = [1, 2, 3].map(|seed| SecretKey::from_seed([seed; 32]));
         let node = NodeFile {
             name: "node1".to_owned(),
             key: key.public(),
             incarnation: Incarnation([1; 16]),
             address: "127.0.0.1:7001".to_owned(),
         };
-        let administrator = SecretKey::from_seed([2; 32]);
-        let client = SecretKey::from_seed([3; 32]).public();
-        let document = development::genesis("test", TimeMs(1), &[node], &administrator, client).unwrap();
-        let block = ceremony::require_complete(&document).unwrap().block();
+        let document = development::genesis("test", TimeMs(1), &[node], &administrator, client.public()).unwrap();
+        ceremony::require_complete(&document).unwrap().block()
+    }
+
+    fn recovery() -> RequestFile<SignedRecovery> {
+        let (block, key) = (genesis(), SecretKey::from_seed([1; 32]));
         let request = RecoveryRequest {
             network: block.header().network,
             expires_at: TimeMs(5),

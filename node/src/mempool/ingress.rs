@@ -327,9 +327,8 @@ mod tests {
 
     use quipu_client::protocol::Unavailable;
     use quipu_crypto::id::{NetworkId, TimeMs};
-    use quipu_crypto::key::SecretKey;
     use quipu_fixtures::fixture;
-    use quipu_ledger::membership::{Member, Membership, Parameters};
+    use quipu_ledger::membership::Member;
     use tokio::sync::oneshot;
 
     use super::*;
@@ -337,7 +336,7 @@ mod tests {
     const FLOOD: usize = INGRESS_CAPACITY.items;
 
     fn key(seed: u8) -> PublicKey {
-        SecretKey::from_seed([seed; 32]).public()
+        fixture::key(seed).public()
     }
 
     /// Returns an ingress queue for a network with ten members.
@@ -351,20 +350,9 @@ mod tests {
             })
             .collect();
         members.sort_unstable_by_key(|member| member.key);
-        IngressSender::new(CurrentMembership::fixed(Arc::new(Membership {
-            nodes: Vec::new(),
-            outgoing: Vec::new(),
-            next_slot: Slot(1),
-            organisations: Vec::new(),
-            members,
-            namespaces: Vec::new(),
-            parameters: Parameters {
-                max_lifetime_ms: 0,
-                certificates: false,
-                approvals: 1,
-                state_proofs: false,
-            },
-        })))
+        let mut membership = fixture::membership(1);
+        membership.members = members;
+        IngressSender::new(CurrentMembership::fixed(Arc::new(membership)))
     }
 
     fn offer(door: &IngressSender, key: PublicKey, bytes: Vec<u8>) -> oneshot::Receiver<ResponseBody> {

@@ -161,23 +161,19 @@ mod tests {
         agreement
     }
 
+    /// The height that the leader in slot 1 would name in its next block.
+    fn named(agreement: &ExecutionQuorum) -> Height {
+        agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height
+    }
+
     #[test]
     fn a_height_is_named_only_when_a_majority_with_the_leader_agrees() {
         let mut agreement = executed_to(5);
-        assert_eq!(
-            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
-            Height(0)
-        );
+        assert_eq!(named(&agreement), Height(0));
         agreement.record_report(Slot(2), report(4, 0));
-        assert_eq!(
-            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
-            Height(4)
-        );
+        assert_eq!(named(&agreement), Height(4));
         agreement.record_report(Slot(3), report(9, 0));
-        assert_eq!(
-            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
-            Height(4)
-        );
+        assert_eq!(named(&agreement), Height(4));
     }
 
     #[test]
@@ -185,15 +181,9 @@ mod tests {
         let mut agreement = executed_to(2);
         agreement.record_report(Slot(2), report(4, 0));
         agreement.record_local_result(quadruple(3, 0));
-        assert_eq!(
-            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
-            Height(0)
-        );
+        assert_eq!(named(&agreement), Height(0));
         agreement.record_local_result(quadruple(4, 0));
-        assert_eq!(
-            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
-            Height(4)
-        );
+        assert_eq!(named(&agreement), Height(4));
     }
 
     #[test]
@@ -203,7 +193,7 @@ mod tests {
             agreement.record_report(Slot(2), report(height + 2, 0));
             agreement.record_local_result(quadruple(height, 0));
         }
-        let named = agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height;
+        let named = named(&agreement);
         assert!(named >= Height(15), "only {named} is named");
     }
 
@@ -211,10 +201,7 @@ mod tests {
     fn another_quadruple_never_counts_and_two_of_three_make_a_minority_of_the_leader() {
         let mut agreement = executed_to(3);
         agreement.record_report(Slot(2), report(3, 7));
-        assert_eq!(
-            agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height,
-            Height(0)
-        );
+        assert_eq!(named(&agreement), Height(0));
         assert!(!agreement.is_in_minority(&three_voters().voters));
         agreement.record_report(Slot(3), report(2, 7));
         assert!(agreement.is_in_minority(&three_voters().voters));

@@ -185,34 +185,19 @@ impl PendingTransactions {
 
 #[cfg(test)]
 mod tests {
-    use quipu_crypto::id::TimeMs;
-    use quipu_crypto::key::SecretKey;
-    use quipu_ledger::operation::{Namespace, Operation};
-    use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
+    use quipu_crypto::id::{NetworkId, TimeMs};
+    use quipu_fixtures::fixture::{body_of, key};
+    use quipu_fixtures::generated::names::put_bytes;
+    use quipu_ledger::transaction::SignedTransaction;
 
     use super::*;
     use crate::queue::fair::Capacity;
 
-    fn key(seed: u8) -> SecretKey {
-        SecretKey::from_seed([seed; 32])
-    }
-
     fn transaction(nonce: u8, bytes: usize) -> VerifiedTransaction {
-        let key = key(1);
-        let body = TransactionBody {
-            version: 1,
-            network: Default::default(),
-            sender: key.public(),
-            nonce: [nonce; 16],
-            expires_at: TimeMs(1),
-            operations: vec![Operation::Put {
-                namespace: Namespace::new("default").unwrap(),
-                key: vec![1],
-                value: vec![0; bytes],
-            }],
-            memo: Vec::new(),
-        };
-        SignedTransaction::sign(body, &key).unwrap().verify().unwrap()
+        let put = put_bytes("default", &[1], &vec![0; bytes]);
+        let mut body = body_of(&key(1), NetworkId::default(), TimeMs(1), vec![put]);
+        body.nonce = [nonce; 16];
+        SignedTransaction::sign(body, &key(1)).unwrap().verify().unwrap()
     }
 
     #[test]

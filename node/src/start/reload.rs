@@ -200,27 +200,13 @@ mod tests {
             ..local.clone()
         });
         running.operations.listen = Some("0.0.0.0:7500".parse().unwrap());
-        assert!(
-            merge(&running, &file)
-                .unwrap_err()
-                .to_string()
-                .contains("removing [http]")
-        );
+        let refusal = |file: &ConfigFile| merge(&running, file).unwrap_err().to_string();
+        assert!(refusal(&file).contains("removing [http]"));
         file.http = Some(local);
-        assert!(
-            merge(&running, &file)
-                .unwrap_err()
-                .to_string()
-                .starts_with("http.listen")
-        );
+        assert!(refusal(&file).starts_with("http.listen"));
         file.http.clone_from(&running.http);
         assert_eq!(merge(&running, &file).unwrap(), running);
         file.operations.tokens = tokens;
-        assert!(
-            merge(&running, &file)
-                .unwrap_err()
-                .to_string()
-                .starts_with("operations.tokens")
-        );
+        assert!(refusal(&file).starts_with("operations.tokens"));
     }
 }

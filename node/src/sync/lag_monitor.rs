@@ -119,10 +119,22 @@ fn needs_snapshot<O: SyncEnvironment>(
 #[cfg(test)]
 mod tests {
     use quipu_client::protocol::{ResponseBody, SyncRequest, SyncResponse};
+    use quipu_ledger::sync::BackfillBlock;
 
     use super::*;
     use crate::sync::peer_set::tests::chain::Chain;
     use crate::sync::peer_set::tests::{Manner, World, honest};
+
+    /// A peer that sends `blocks` for every request for blocks, as if it had not pruned them.
+    fn offering(blocks: &[BackfillBlock]) -> Manner<'_> {
+        Box::new(move |wanted, answer| {
+            let answer = match wanted {
+                SyncRequest::Blocks { .. } => ResponseBody::Supply(SyncResponse::Blocks(blocks.to_vec())),
+                _ => answer,
+            };
+            (Some(answer), Duration::ZERO)
+        })
+    }
 
     #[test]
     fn a_node_needs_a_snapshot_if_the_leader_has_pruned_its_next_block() {
@@ -130,14 +142,7 @@ mod tests {
         let own = chain.begun(&dir.path().join("data"), Height(20));
         let next = chain.store.backfill_blocks(Height(21), Height(21), 1).unwrap();
         let lost = |leaders: &[u32]| {
-            let claims: Manner<'_> = Box::new(|wanted, answer| match wanted {
-                SyncRequest::Blocks { .. } => (
-                    Some(ResponseBody::Supply(SyncResponse::Blocks(next.clone()))),
-                    Duration::ZERO,
-                ),
-                _ => (Some(answer), Duration::ZERO),
-            });
-            let mut world = World::new(&chain.store, dir.path(), vec![claims, honest()]);
+            let mut world = World::new(&chain.store, dir.path(), vec![offering(&next), honest()]);
             world.leaders = leaders.iter().copied().map(Slot).collect();
             needs_snapshot(&own, &mut world.suppliers(), 1_000_000, false)
         };
@@ -152,15 +157,6 @@ mod tests {
         let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
         let own = chain.begun(&dir.path().join("data"), Height(20));
         let next = chain.store.backfill_blocks(Height(21), Height(21), 1).unwrap();
-        let unpruned = || -> Manner<'_> {
-            Box::new(|wanted, answer| match wanted {
-                SyncRequest::Blocks { .. } => (
-                    Some(ResponseBody::Supply(SyncResponse::Blocks(next.clone()))),
-                    Duration::ZERO,
-                ),
-                _ => (Some(answer), Duration::ZERO),
-            })
-        };
         let needs = |store: &Store, second, min_lag| {
             let world = World::new(&chain.store, dir.path(), vec![honest(), second]);
             needs_snapshot(
@@ -174,7 +170,7 @@ mod tests {
         assert!(needs(&own, honest(), 2));
         assert!(chain.store.prune(Height::MAX).unwrap() > Height(21));
         assert!(needs(&own, honest(), 1_000_000));
-        assert!(!needs(&own, unpruned(), 1_000_000));
+        assert!(!needs(&own, offering(&next), 1_000_000));
         assert!(!needs(&chain.store, honest(), 2), "this node keeps up");
     }
 }

@@ -187,24 +187,15 @@ impl RequestFile<RequestBundle> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use quipu_crypto::id::Incarnation;
-    use quipu_genesis::{NodeFile, ceremony, development};
     use quipu_ledger::governance::{GovernanceAction, Level};
     use quipu_ledger::operation::Namespace;
     use quipu_ledger::policy::Policy;
 
     use super::*;
+    use crate::change_request::tests::genesis;
 
     fn file() -> RequestFile<RequestBundle> {
-        let [node, administrator, client] = [1, 2, 3].map(|seed| SecretKey::from_seed([seed; 32]));
-        let node = NodeFile {
-            name: "node1".to_owned(),
-            key: node.public(),
-            incarnation: Incarnation([1; 16]),
-            address: "127.0.0.1:7001".to_owned(),
-        };
-        let document = development::genesis("test", TimeMs(1), &[node], &administrator, client.public()).unwrap();
-        let block = ceremony::require_complete(&document).unwrap().block();
+        let (block, administrator) = (genesis(), SecretKey::from_seed([2; 32]));
         let (network, expires_at) = (block.header().network, TimeMs(5));
         let upgrade = Upgrade {
             network,
