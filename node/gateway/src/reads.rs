@@ -187,7 +187,7 @@ async fn serve(
         caller.require_all(Access::Read)?;
     }
     let namespace = match kind {
-        Kind::Events => events::take_namespace(&mut params)?,
+        Kind::Events => params.take_namespace()?,
         Kind::Transaction | Kind::Network | Kind::Ledger => None,
         _ => Some(params.dotted_namespace(2)?),
     };

@@ -50,7 +50,7 @@ use axum::http::{HeaderName, HeaderValue, Method, Uri, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use axum::routing::{get, post};
-use quipu_client::protocol::{RequestBody, ResponseBody};
+use quipu_client::protocol::{ExtendedRequestBody, RequestBody, ResponseBody};
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key::SecretKey;
 use tokio::runtime::{Builder, Runtime};
@@ -185,10 +185,12 @@ impl Api {
 
     /// Sends a request to the client service, and converts `Unavailable` into a problem.
     async fn call(&self, request: RequestBody) -> Result<ResponseBody, Problem> {
-        match self.service.handle_request(request).await {
-            ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
-            response => Ok(response),
-        }
+        available(self.service.handle_request(request).await)
+    }
+
+    /// Like [`Self::call`], for a request of the later protocol versions.
+    async fn call_extended(&self, request: ExtendedRequestBody) -> Result<ResponseBody, Problem> {
+        available(self.service.handle_extended_request(request).await)
     }
 
     /// Requests a proof, and retries for up to [`PROOF_TIMEOUT`] while the certificate that it needs is missing.
@@ -202,6 +204,13 @@ impl Api {
                 response => return Ok(response),
             }
         }
+    }
+}
+
+fn available(response: ResponseBody) -> Result<ResponseBody, Problem> {
+    match response {
+        ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
+        response => Ok(response),
     }
 }
 

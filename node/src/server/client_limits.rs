@@ -17,7 +17,9 @@ use axum::http::request::Parts;
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
-use quipu_client::protocol::Unavailable;
+use quipu_client::protocol::{Entry, Unavailable};
+use quipu_crypto::id::Height;
+use quipu_ledger::intent::IntentId;
 use serde::Serialize;
 
 use super::RateLimiter;
@@ -133,16 +135,6 @@ impl ClientLimits {
         self.rate_limiter.lock().admit(client, cost, BURST, now).err()
     }
 
-    /// Reserves memory for one chunk of a streamed response, or returns `None` if the client's quota is exhausted.
-    pub(crate) fn reserve_chunk(self: &Arc<Self>, client: ClientAddr, bytes: Vec<u8>) -> Option<Bytes> {
-        let mut reservation = self.new_reservation(client);
-        reservation.resize(bytes.len()).ok()?;
-        Some(Bytes::from_owner(ReservedBody {
-            bytes,
-            _reservation: reservation,
-        }))
-    }
-
     pub(crate) fn new_reservation(self: &Arc<Self>, client: ClientAddr) -> MemoryReservation {
         MemoryReservation {
             limits: Arc::clone(self),
@@ -242,13 +234,27 @@ impl MemoryReservation {
         Ok(response)
     }
 
-    fn into_response_with(mut self, bytes: Vec<u8>, content_type: &'static str) -> Result<Response, Problem> {
+    /// Builds the raw response for a value that was read at `height`. `holder` is the intent that has locked its key.
+    pub fn raw_value(self, entry: Entry, height: Height, holder: Option<IntentId>) -> Result<Response, Problem> {
+        let height = ("quipu-height", height.to_string());
+        let version = ("quipu-version", entry.version.to_string());
+        match holder {
+            Some(id) => self.raw(entry.value, [height, version, ("quipu-in-doubt", id.to_string())]),
+            None => self.raw(entry.value, [height, version]),
+        }
+    }
+
+    fn into_response_with(self, bytes: Vec<u8>, content_type: &'static str) -> Result<Response, Problem> {
+        Ok(([(header::CONTENT_TYPE, content_type)], Body::from(self.hold(bytes)?)).into_response())
+    }
+
+    /// Resizes the reservation to `bytes`, and keeps it until they are dropped.
+    pub(crate) fn hold(mut self, bytes: Vec<u8>) -> Result<Bytes, Problem> {
         self.resize(bytes.len())?;
-        let bytes = Bytes::from_owner(ReservedBody {
+        Ok(Bytes::from_owner(ReservedBody {
             bytes,
             _reservation: self,
-        });
-        Ok(([(header::CONTENT_TYPE, content_type)], Body::from(bytes)).into_response())
+        }))
     }
 }
 

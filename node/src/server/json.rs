@@ -3,8 +3,6 @@
 //! Integers are decimal strings, because many JSON parsers lose precision above 2^53. Hashes and keys are hex. Bytes
 //! are a string if they are valid UTF-8, and `{"hex": "..."}` otherwise, so both forms decode to the original bytes.
 
-use std::fmt::Display;
-
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
@@ -117,11 +115,6 @@ impl From<Version> for TransactionPosition {
             position: version.position.into(),
         }
     }
-}
-
-/// Formats a version as `HEIGHT.POSITION`, as in the `after` and `next` of a history.
-pub(crate) fn format_version(version: Version) -> impl Display {
-    format!("{}.{}", version.height, version.position)
 }
 
 /// Parses `HEIGHT.POSITION`.

@@ -9,9 +9,6 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::{StreamExt as _, stream};
-use quipu_ledger::operation::Namespace;
-use quipu_node::api::http::Params;
-use quipu_node::server::Problem;
 use tokio::time::{sleep, timeout};
 
 use super::nodes::{OpenStream, RETRY_PAUSE};
@@ -21,14 +18,6 @@ use super::reader::Reader;
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Several times the JSON of the largest transaction.
 const MAX_EVENT_BYTES: usize = 8 * 1024 * 1024;
-
-pub(super) fn take_namespace(params: &mut Params) -> Result<Option<Namespace>, Problem> {
-    let name = params.take_bytes("namespace")?;
-    let namespace = name.map(|name| Namespace::new(String::from_utf8_lossy(&name)));
-    namespace
-        .transpose()
-        .map_err(|error| Problem::invalid(error.to_string()))
-}
 
 /// The response ends when the caller's token expires or is revoked, and when the gateway stops.
 pub(super) fn relay(reader: Reader, source: OpenStream) -> Response {

@@ -7,7 +7,6 @@ use quipu_client::ReadError;
 use quipu_client::linked::{LinkedError, Shards};
 use quipu_ledger::limits::MAX_KEY_BYTES;
 use quipu_ledger::proof::StateQuery;
-use quipu_ledger::range::KeyRange;
 use quipu_ledger::shard::stored_key;
 use quipu_ledger::state::StateKey;
 use quipu_node::api::http::Params;
@@ -50,14 +49,7 @@ pub(super) async fn value(shards: &Shards, mut params: Params, memory: MemoryRes
         return Err(Problem::new(NOT_FOUND, detail).with_lock_holder(holder));
     };
     if params.raw {
-        let (height, version) = (
-            ("quipu-height", height.to_string()),
-            ("quipu-version", entry.version.to_string()),
-        );
-        return match holder {
-            Some(id) => memory.raw(entry.value, [height, version, ("quipu-in-doubt", id.to_string())]),
-            None => memory.raw(entry.value, [height, version]),
-        };
+        return memory.raw_value(entry, height, holder);
     }
     memory.json(&ValueView {
         entry: EntryView::new(namespace.as_str(), &entry),
@@ -68,14 +60,7 @@ pub(super) async fn value(shards: &Shards, mut params: Params, memory: MemoryRes
 }
 
 pub(super) async fn scan(shards: &Shards, mut params: Params, reader: Reader) -> Result<Response, Problem> {
-    let mut range = KeyRange::new(
-        shards.namespace().clone(),
-        params.take_bytes("prefix")?.unwrap_or_default(),
-    );
-    (range.end, range.reverse) = (
-        params.take_bytes("end")?,
-        params.take_parsed("reverse")?.unwrap_or(false),
-    );
+    let range = params.take_range(shards.namespace())?;
     let after = params.take_bytes("after")?.map(hex::decode).transpose();
     let after = after.map_err(|_| Problem::invalid("'after' must be the `next` of the previous page"))?;
     let limit = usize::try_from(params.take_limit()?).unwrap_or(1).min(MAX_PAGE_ENTRIES);

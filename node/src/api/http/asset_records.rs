@@ -170,9 +170,8 @@ impl AssetNamespace {
             // Opening the namespace has confirmed the read.
             consistency: Consistency::Local,
         };
-        let (entries, mut next, height) = match api.service.handle_extended_request(request).await {
+        let (entries, mut next, height) = match api.call_extended(request).await? {
             ResponseBody::Entries { entries, next, height } => (entries, next.map(hex::encode), height),
-            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
             ResponseBody::NotFound { height } => return Err(not_executed(height)),
             _ => return Err(unexpected_response()),
         };

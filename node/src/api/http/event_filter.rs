@@ -9,7 +9,7 @@ use quipu_ledger::transaction::SignedTransaction;
 
 use super::block_cache::{CachedBlock, Status};
 use super::instruction::NamedAccounts;
-use super::params::{Params, namespace};
+use super::params::Params;
 use super::{Api, names};
 use crate::server::problem::{NOT_FOUND, Problem};
 
@@ -36,8 +36,7 @@ struct InstructionFilter {
 impl EventFilter {
     /// Takes the parameters `member`, `namespace`, `status`, `asset`, `account` and `owner`.
     pub(super) async fn from_params(api: &Api, params: &mut Params) -> Result<Self, Problem> {
-        let (member, name) = (params.take_bytes("member")?, params.take_bytes("namespace")?);
-        let namespace = name.map(|name| namespace(&name)).transpose()?;
+        let (member, namespace) = (params.take_bytes("member")?, params.take_namespace()?);
         Ok(Self {
             member: member.map(|member| resolve_member(api, &member)).transpose()?,
             status: params.take_choice("status", &[("applied", Status::Applied), ("failed", Status::Failed)])?,
@@ -92,13 +91,9 @@ impl InstructionFilter {
         let namespace = namespace
             .ok_or_else(|| Problem::invalid("'asset', 'account' and 'owner' need the 'namespace' of the assets"))?;
         // A policy is never removed, so only a refusal needs the leader's confirmation.
-        if api
-            .require_policy(namespace, Policy::Assets, None, Consistency::Local)
-            .await
-            .is_err()
-        {
-            api.require_policy(namespace, Policy::Assets, None, Consistency::Linearizable)
-                .await?;
+        let check = |consistency| api.require_policy(namespace, Policy::Assets, None, consistency);
+        if check(Consistency::Local).await.is_err() {
+            check(Consistency::Linearizable).await?;
         }
         let membership = api.service.members.now();
         Ok(Some(Self {

@@ -1,16 +1,12 @@
-//! What the routes for links, intents and shards have in common: one view of the state, and decoded records from it.
+//! What the routes for links, intents and shards have in common: decoded records of the system namespace.
 
 use quipu_client::protocol::{Consistency, MAX_RESPONSE_BYTES};
-use quipu_crypto::id::Height;
 use quipu_ledger::codec::DecodeError;
-use quipu_ledger::governance::Governance;
 use quipu_ledger::operation::Version;
 use quipu_ledger::state::StateEntry;
-use quipu_ledger::store::{ReadView, StoreError};
 
-use super::Api;
 use super::params::Params;
-use crate::api::service::LinkRecords;
+use super::policies::Records;
 use crate::server::problem::{INTERNAL, Problem};
 
 /// A page ends once its stored values have this many bytes.
@@ -18,12 +14,6 @@ pub(super) const MAX_PAGE_BYTES: usize = MAX_RESPONSE_BYTES / 2;
 
 /// Decodes the value of one kind of record.
 type Decoder<T> = fn(&[u8]) -> Result<T, DecodeError>;
-
-/// The state after the last executed block.
-pub(super) struct LinkState<'a> {
-    api: &'a Api,
-    view: ReadView<'a>,
-}
 
 /// The parameters `after`, `limit` and `consistency` of a list of records.
 pub(super) struct RecordQuery {
@@ -61,48 +51,28 @@ impl RecordQuery {
     }
 }
 
-impl<'a> LinkState<'a> {
-    pub(super) async fn open(api: &'a Api, consistency: Consistency) -> Result<Self, Problem> {
-        api.service.prepare_read(consistency).await?;
-        let view = api.service.read_store(|| api.service.store.view())?;
-        Ok(Self { api, view })
-    }
-
-    pub(super) fn height(&self) -> Height {
-        self.view.height()
-    }
-
-    pub(super) fn governance(&self) -> Result<Governance, Problem> {
-        self.read(|_| self.view.governance())
-    }
-
-    /// Runs any read on the view.
-    pub(super) fn read<T>(&self, read: impl FnOnce(&ReadView<'_>) -> Result<T, StoreError>) -> Result<T, Problem> {
-        Ok(self.api.service.read_store(|| read(&self.view))?)
-    }
-
-    /// The record with this key in the system namespace, and the transaction that wrote it.
-    pub(super) fn get_versioned<T>(&self, key: &[u8], decode: Decoder<T>) -> Result<Option<(T, Version)>, Problem> {
-        let entry = self.read(|view| LinkRecords::new(&self.api.service.store, view).get(key))?;
+impl Records<'_> {
+    /// The current record with this key in the system namespace, and the transaction that wrote it.
+    pub(super) fn system_record<T>(&self, key: &[u8], decode: Decoder<T>) -> Result<Option<(T, Version)>, Problem> {
+        let entry = self.read(|_| self.link_records().get(key))?;
         let record = entry.map(|entry| Ok((decoded(&entry, decode)?, entry.version)));
         record.transpose()
     }
 
-    pub(super) fn get<T>(&self, key: &[u8], decode: Decoder<T>) -> Result<Option<T>, Problem> {
-        Ok(self.get_versioned(key, decode)?.map(|(value, _)| value))
+    pub(super) fn system_value<T>(&self, key: &[u8], decode: Decoder<T>) -> Result<Option<T>, Problem> {
+        Ok(self.system_record(key, decode)?.map(|(value, _)| value))
     }
 
-    /// A page of the records whose keys begin with `prefix`, and the cursor of the next page.
-    pub(super) fn list<T>(
+    /// A page of the current records whose keys begin with `prefix`, and the cursor of the next page.
+    pub(super) fn list_system<T>(
         &self,
         prefix: &str,
         query: &RecordQuery,
         decode: Decoder<T>,
     ) -> Result<(Vec<Listed<T>>, Option<String>), Problem> {
         let after = [prefix.as_bytes(), &query.after].concat();
-        let page = self.read(|view| {
-            LinkRecords::new(&self.api.service.store, view).scan(prefix, Some(&after), (query.limit, MAX_PAGE_BYTES))
-        })?;
+        let limits = (query.limit, MAX_PAGE_BYTES);
+        let page = self.read(|_| self.link_records().scan(prefix, Some(&after), limits))?;
         let name = |key: &[u8]| String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default()).into_owned();
         let listed = |entry: &StateEntry| {
             Ok(Listed {

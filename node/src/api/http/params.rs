@@ -13,6 +13,7 @@ use axum::http::request::Parts;
 use quipu_client::protocol::{Consistency, MAX_PAGE_ENTRIES};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Name;
+use quipu_ledger::range::KeyRange;
 
 use super::names;
 use crate::server::problem::Problem;
@@ -157,6 +158,19 @@ impl Params {
         })
     }
 
+    /// Removes the parameters `prefix`, `end` and `reverse`, and returns the keys of `namespace` that they select.
+    pub fn take_range(&mut self, namespace: &Namespace) -> Result<KeyRange, Problem> {
+        let mut range = KeyRange::new(namespace.clone(), self.take_bytes("prefix")?.unwrap_or_default());
+        range.end = self.take_bytes("end")?;
+        range.reverse = self.take_parsed("reverse")?.unwrap_or_default();
+        Ok(range)
+    }
+
+    /// Removes the `namespace` parameter.
+    pub fn take_namespace(&mut self) -> Result<Option<Namespace>, Problem> {
+        self.take_bytes("namespace")?.map(|name| namespace(&name)).transpose()
+    }
+
     /// Removes and validates the `limit` parameter.
     pub fn take_limit(&mut self) -> Result<u32, Problem> {
         let limit = self.take_parsed("limit")?.unwrap_or(DEFAULT_PAGE_SIZE);
@@ -207,11 +221,7 @@ mod tests {
     use super::*;
 
     async fn asked(uri: &str) -> Result<Params, Problem> {
-        let (mut parts, ()) = Request::builder()
-            .uri(uri.parse::<Uri>().unwrap())
-            .body(())
-            .unwrap()
-            .into_parts();
+        let (mut parts, ()) = Request::get(uri).body(()).unwrap().into_parts();
         Params::from_request_parts(&mut parts, &()).await
     }
 

@@ -2,7 +2,7 @@
 
 use quipu_client::protocol::{Consistency, RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
-use quipu_ledger::governance::{Level, policy_key, system_namespace};
+use quipu_ledger::governance::{Governance, Level, policy_key, system_namespace};
 use quipu_ledger::intent::IntentId;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::policy::Policy;
@@ -17,7 +17,7 @@ use super::routes::state::{not_executed, unexpected_response};
 use crate::api::service::LinkRecords;
 use crate::server::problem::{INTERNAL, NOT_FOUND, Problem, WRONG_POLICY};
 
-/// The records of policies as they were after the block at `height`.
+/// The records of the state as they were after the block at `height`.
 pub(super) struct Records<'a> {
     api: &'a Api,
     view: ReadView<'a>,
@@ -103,6 +103,12 @@ impl Api {
             is_latest: at.is_none(),
         })
     }
+
+    /// Opens the records after the last executed block, once reads have this `consistency`.
+    pub(super) async fn latest_records(&self, consistency: Consistency) -> Result<Records<'_>, Problem> {
+        self.service.prepare_read(consistency).await?;
+        self.records(None)
+    }
 }
 
 impl Records<'_> {
@@ -147,11 +153,19 @@ impl Records<'_> {
 
     /// The intent that has locked a record. Always `None` if the caller asked for a height.
     pub(super) fn lock_holder(&self, namespace: &Namespace, key: &[u8]) -> Result<Option<IntentId>, Problem> {
-        let records = LinkRecords::new(&self.api.service.store, &self.view);
+        let records = self.link_records();
         if !self.is_latest || !records.can_exist() {
             return Ok(None);
         }
         self.read(|_| records.lock_holder(namespace, key))
+    }
+
+    pub(super) fn governance(&self) -> Result<Governance, Problem> {
+        self.read(|_| self.view.governance())
+    }
+
+    pub(super) fn link_records(&self) -> LinkRecords<'_, '_> {
+        LinkRecords::new(&self.api.service.store, &self.view)
     }
 
     /// Runs any other read on the same view, which shows the last executed block.

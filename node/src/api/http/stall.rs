@@ -19,16 +19,15 @@ const FAILURES_TO_STALL: u32 = 2;
 
 /// Signals `api.stalls` after each check that finds the node stalled.
 pub(super) async fn detect(api: Api) {
-    let executed = || *api.service.status.watch_executed().borrow();
     let mut failures = 0_u32;
     loop {
-        let before = executed();
+        let before = api.executed_height();
         sleep(CHECK_INTERVAL).await;
         if api.stalls.receiver_count() == 0 {
             continue;
         }
         let read = api.service.confirm_read(Consistency::Linearizable);
-        let is_current = executed() > before || timeout(CHECK_TIMEOUT, read).await == Ok(Ok(()));
+        let is_current = api.executed_height() > before || timeout(CHECK_TIMEOUT, read).await == Ok(Ok(()));
         failures = if is_current { 0 } else { failures.saturating_add(1) };
         if failures >= FAILURES_TO_STALL {
             api.stalls.send_replace(());

@@ -17,7 +17,6 @@ use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse as _;
 use futures_util::StreamExt as _;
 use quipu_crypto::id::Height;
-use serde::Serialize;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior, interval};
@@ -201,19 +200,16 @@ impl EventCursor {
             if kinds == EventKinds::Blocks {
                 break;
             }
-            write_event(
-                &mut chunk,
-                "transaction",
-                &format!("{height}.{position}"),
-                cached.event_json(position, certified),
-            );
+            let data = cached.event_json(position, certified);
+            write_event(&mut chunk, "transaction", &format!("{height}.{position}"), data);
             if chunk.len() >= CHUNK_BYTES {
                 self.position = position.saturating_add(1);
                 return chunk;
             }
         }
         if kinds != EventKinds::Transactions && (self.has_match || filter.matches_all()) {
-            write_event(&mut chunk, "block", &height.to_string(), &json(&cached.summary()));
+            let data = serde_json::to_vec(&cached.summary()).unwrap_or_default();
+            write_event(&mut chunk, "block", &height.to_string(), &data);
         }
         *self = height.next().into();
         chunk
@@ -225,10 +221,6 @@ fn write_event(chunk: &mut Vec<u8>, event: &str, id: &str, data: &[u8]) {
     chunk.extend_from_slice(format!("event: {event}\nid: {id}\ndata: ").as_bytes());
     chunk.extend_from_slice(data);
     chunk.extend_from_slice(b"\n\n");
-}
-
-fn json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).unwrap_or_default()
 }
 
 impl EventStream {
@@ -290,7 +282,7 @@ impl EventStream {
             if !chunk.is_empty() {
                 // If the memory quota is exhausted, the stream ends, and the subscriber gets these events when it
                 // reconnects.
-                return ControlFlow::Break(api.limits.reserve_chunk(self.client, chunk));
+                return ControlFlow::Break(api.limits.new_reservation(self.client).hold(chunk).ok());
             }
             tokio::task::yield_now().await;
         }

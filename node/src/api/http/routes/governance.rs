@@ -1,6 +1,6 @@
 //! The route for the chain's protocol level and its policies.
 
-use quipu_client::protocol::{ChainGovernance, Consistency, ExtendedRequestBody, ExtendedResponseBody, ResponseBody};
+use quipu_client::protocol::{ChainGovernance, Consistency, ExtendedRequestBody, ExtendedResponseBody};
 use quipu_ledger::governance::Level;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -84,11 +84,7 @@ impl Api {
     /// Reads the chain's level and all its policies.
     pub(in crate::api::http) async fn governance(&self, consistency: Consistency) -> Result<ChainGovernance, Problem> {
         let request = ExtendedRequestBody::Governance { consistency };
-        let response = match self.service.handle_extended_request(request).await {
-            ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
-            response => ExtendedResponseBody::from_response(&response),
-        };
-        match response {
+        match ExtendedResponseBody::from_response(&self.call_extended(request).await?) {
             Some(ExtendedResponseBody::Governance(governance)) => Ok(governance),
             _ => Err(unexpected_response()),
         }

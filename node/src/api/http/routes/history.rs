@@ -16,9 +16,9 @@ use crate::api::http::block_cache::{CachedBlock, SenderNames};
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::operation::OperationOutline;
 use crate::api::http::params::Params;
-use crate::api::http::{Api, ApiResult, operation, spec};
+use crate::api::http::{Api, ApiResult, available, operation, spec};
 use crate::server::client_limits::MemoryReservation;
-use crate::server::json::{Digest, Number, Text, TransactionPosition, format_version, parse_version};
+use crate::server::json::{Digest, Number, Text, TransactionPosition, parse_version};
 use crate::server::problem::Problem;
 
 /// Versions that are read at a time. The two limits below are checked after each batch.
@@ -137,7 +137,7 @@ pub(in crate::api::http) async fn history(api: Api, memory: MemoryReservation, m
     }
     memory.json(&HistoryPage {
         entries: page.entries,
-        next: next.map(|next| cursor.next(format_version(next), height)),
+        next: next.map(|next| cursor.next(next, height)),
         height: height.into(),
     })
 }
@@ -164,17 +164,13 @@ impl HistoryPageBuilder<'_> {
         after: Option<Version>,
         consistency: Consistency,
     ) -> Result<(Vec<VersionEntry>, Option<Version>, Height), Problem> {
-        let (key, limit) = (
-            (&self.namespace, self.key.as_slice()),
-            self.remaining.min(BATCH_VERSIONS),
-        );
-        match self
-            .api
-            .service
-            .serve_history(key, (after, self.reverse), limit, consistency)
-            .await
-        {
-            ResponseBody::Unavailable(unavailable) => Err(unavailable.into()),
+        let (service, key) = (&self.api.service, (&self.namespace, self.key.as_slice()));
+        let limit = self.remaining.min(BATCH_VERSIONS);
+        match available(
+            service
+                .serve_history(key, (after, self.reverse), limit, consistency)
+                .await,
+        )? {
             ResponseBody::Versions { versions, next, height } => Ok((versions, next, height)),
             _ => Err(unexpected_response()),
         }

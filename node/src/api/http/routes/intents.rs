@@ -16,9 +16,10 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::api::http::instruction::{InstructionView, instruction_views};
-use crate::api::http::link_state::{LinkState, RecordQuery};
+use crate::api::http::link_state::RecordQuery;
 use crate::api::http::operation::OperationView;
 use crate::api::http::params::Params;
+use crate::api::http::policies::Records;
 use crate::api::http::rule_lists::{RuleMessages, RuleRefusalView};
 use crate::api::http::{Api, ApiResult, explanation, spec};
 use crate::server::client_limits::MemoryReservation;
@@ -118,8 +119,8 @@ pub(in crate::api::http) struct IntentView {
 )]
 pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let query = RecordQuery::from_params(&mut params)?;
-    let state = LinkState::open(&api, query.consistency).await?;
-    let (open, next) = state.list(OPEN_PREFIX, &query, SignedIntent::decode)?;
+    let state = api.latest_records(query.consistency).await?;
+    let (open, next) = state.list_system(OPEN_PREFIX, &query, SignedIntent::decode)?;
     let mut intents = Vec::new();
     if !open.is_empty() {
         let describer = IntentDescriber::new(&api, &state)?;
@@ -127,7 +128,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
             intents.push(describer.describe(&listed.value.intent, listed.version)?);
         }
     }
-    let height = state.height().into();
+    let height = state.height.into();
     memory.json(&IntentPage { intents, next, height })
 }
 
@@ -149,17 +150,17 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (id, consistency): (IntentId, _) = (params.parse_segment(2, "id")?, params.take_consistency()?);
     params.reject_unknown()?;
-    let state = LinkState::open(&api, consistency).await?;
+    let state = api.latest_records(consistency).await?;
     let (record, version) = state
-        .get_versioned(&StatusRecord::key(id), StatusRecord::decode)?
+        .system_record(&StatusRecord::key(id), StatusRecord::decode)?
         .unzip();
-    let decision = state.get(&DecisionRecord::key(id), DecisionRecord::decode)?;
+    let decision = state.system_value(&DecisionRecord::key(id), DecisionRecord::decode)?;
     if record.is_none() && decision.is_none() {
         let detail = format!("this ledger has not prepared, refused or decided the intent {id}");
         return Err(Problem::new(NOT_FOUND, detail));
     }
     let home = record.as_ref().map_or(api.node_info.network, |record| record.home);
-    let open = state.get_versioned(format!("{OPEN_PREFIX}{home}/{id}").as_bytes(), SignedIntent::decode)?;
+    let open = state.system_record(format!("{OPEN_PREFIX}{home}/{id}").as_bytes(), SignedIntent::decode)?;
     let open = open.map(|(signed, version)| IntentDescriber::new(&api, &state)?.describe(&signed.intent, version));
     let status = record.map(|record| record.status);
     let (messages, step) = (&mut RuleMessages::default(), (Outcome::Applied, &[][..]));
@@ -176,7 +177,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
         decision: decision.as_ref().map(|record| record.decision.name()),
         ledgers: decision.map(|record| record.ledgers.into_iter().map(Digest::from).collect()),
         open: open.transpose()?,
-        height: state.height().into(),
+        height: state.height.into(),
     })
 }
 
@@ -188,7 +189,7 @@ struct IntentDescriber<'a> {
 }
 
 impl<'a> IntentDescriber<'a> {
-    fn new(api: &'a Api, state: &LinkState<'_>) -> Result<Self, Problem> {
+    fn new(api: &'a Api, state: &Records<'_>) -> Result<Self, Problem> {
         Ok(Self {
             api,
             governance: state.governance()?,

@@ -4,7 +4,7 @@ use quipu_ledger::link::{CONTACT_PREFIX, Contact, LINK_PREFIX, Link};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::http::link_state::{LinkState, RecordQuery};
+use crate::api::http::link_state::RecordQuery;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, ApiResult, spec};
 use crate::server::client_limits::MemoryReservation;
@@ -59,12 +59,12 @@ pub(in crate::api::http) struct LinkedNode {
 )]
 pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let query = RecordQuery::from_params(&mut params)?;
-    let state = LinkState::open(&api, query.consistency).await?;
-    let (contacts, next) = state.list(CONTACT_PREFIX, &query, Contact::decode)?;
+    let state = api.latest_records(query.consistency).await?;
+    let (contacts, next) = state.list_system(CONTACT_PREFIX, &query, Contact::decode)?;
     let mut links = Vec::new();
     for listed in contacts {
         let (key, contact) = (format!("{LINK_PREFIX}{}", listed.name), listed.value);
-        let link = state.get(key.as_bytes(), Link::decode)?;
+        let link = state.system_value(key.as_bytes(), Link::decode)?;
         let link = link.ok_or_else(|| Problem::new(INTERNAL, format!("the system record '{key}' is missing")))?;
         let nodes = contact.nodes.into_iter().map(|(key, address)| LinkedNode {
             key: key.into(),
@@ -82,6 +82,6 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
         network: api.node_info.network.into(),
         links,
         next,
-        height: state.height().into(),
+        height: state.height.into(),
     })
 }

@@ -13,7 +13,7 @@ use quipu_client::protocol::{
 use quipu_client::{Client, ClientSettings, Endpoint, SeedNode};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
-use quipu_ledger::block::{Block, Items};
+use quipu_ledger::block::Block;
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::{Grant, Member, Membership, NamespaceRights, Node, NodeRole, Organisation};
 use quipu_ledger::policy::Policy;
@@ -197,20 +197,14 @@ pub(in crate::api::http) struct AccusedView {
 )]
 pub(in crate::api::http) async fn network(api: Api, memory: MemoryReservation, params: Params) -> ApiResult {
     params.reject_unknown()?;
+    let internal = |detail: &str| Problem::new(INTERNAL, detail);
     let ResponseBody::Block { block: Some(block), .. } = api.call(RequestBody::Membership).await? else {
-        return Err(Problem::new(
-            INTERNAL,
-            "this node does not have the current membership block",
-        ));
+        return Err(internal("this node does not have the current membership block"));
     };
-    let block = Block::decode(&block).map_err(|error| Problem::new(INTERNAL, error.to_string()))?;
-    let Items::Membership(record) = &block.body().items else {
-        return Err(Problem::new(
-            INTERNAL,
-            "the block of the current membership is not a membership block",
-        ));
-    };
-    let (members, leader) = (record.membership(), api.service.status.get().leader);
+    let block = Block::decode(&block).map_err(|error| internal(&error.to_string()))?;
+    let members = block.membership();
+    let members = members.ok_or_else(|| internal("the block of the current membership is not a membership block"))?;
+    let leader = api.service.status.get().leader;
     // The read of the membership has confirmed that this node is up to date.
     let governance = match is_upgraded(&api.service.store) {
         true => Some(api.governance(Consistency::Local).await?),

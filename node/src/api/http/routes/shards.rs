@@ -6,15 +6,15 @@ use quipu_client::protocol::Entry;
 use quipu_ledger::codec;
 use quipu_ledger::link::Contact;
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::range::KeyRange;
 use quipu_ledger::shard::{BUCKETS, BucketSet, Outgoing, Ring, ShardRecord, Stage};
 use serde::Serialize;
 use serde_bytes::ByteBuf;
 use utoipa::ToSchema;
 
 use super::state::EntryView;
-use crate::api::http::link_state::{LinkState, MAX_PAGE_BYTES};
+use crate::api::http::link_state::MAX_PAGE_BYTES;
 use crate::api::http::params::Params;
+use crate::api::http::policies::Records;
 use crate::api::http::{Api, ApiResult, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number};
@@ -106,13 +106,13 @@ pub(in crate::api::http) struct ShardEntryPage {
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let (namespace, consistency) = (params.dotted_namespace(2)?, params.take_consistency()?);
     params.reject_unknown()?;
-    let state = LinkState::open(&api, consistency).await?;
+    let state = api.latest_records(consistency).await?;
     let record = shard_record(&state, &namespace)?;
-    let ring = state.get(&Ring::key(&namespace), Ring::decode)?;
+    let ring = state.system_value(&Ring::key(&namespace), Ring::decode)?;
     let ring = ring.ok_or_else(|| not_sharded(&namespace))?;
     let mut shards = Vec::new();
     for network in ring.all_ledgers() {
-        let contact = state.get(&Contact::key(network), Contact::decode)?;
+        let contact = state.system_value(&Contact::key(network), Contact::decode)?;
         shards.push(ShardContact {
             network: network.into(),
             name: contact.as_ref().map(|contact| contact.name.as_str().to_owned()),
@@ -136,7 +136,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
             .iter()
             .map(|(source, number)| (source.to_string(), (*number).into()))
             .collect(),
-        height: state.height().into(),
+        height: state.height.into(),
     })
 }
 
@@ -167,16 +167,14 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
 )]
 pub(in crate::api::http) async fn keys(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let namespace = params.dotted_namespace(2)?;
-    let mut range = KeyRange::new(namespace.clone(), params.take_bytes("prefix")?.unwrap_or_default());
-    range.end = params.take_bytes("end")?;
-    range.reverse = params.take_parsed("reverse")?.unwrap_or_default();
+    let range = params.take_range(&namespace)?;
     let after = params.take_bytes("after")?.map(hex::decode).transpose();
     let after = after.map_err(|_| Problem::invalid("'after' must be a key in hex, such as the `next` of a page"))?;
     let wanted = params.take_bytes("buckets")?;
     let wanted = wanted.as_deref().map(parse_buckets).transpose()?;
     let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
     params.reject_unknown()?;
-    let state = LinkState::open(&api, consistency).await?;
+    let state = api.latest_records(consistency).await?;
     let serving = shard_record(&state, &namespace)?.serving;
     let is_wanted = |bucket: &_| wanted.as_ref().is_none_or(|wanted| wanted.contains(*bucket));
     let covered: BucketSet = serving.iter().filter(is_wanted).collect();
@@ -189,12 +187,12 @@ pub(in crate::api::http) async fn keys(api: Api, memory: MemoryReservation, mut 
             .collect(),
         next: page.next.map(hex::encode),
         buckets: Buckets::from(&covered),
-        height: state.height().into(),
+        height: state.height.into(),
     })
 }
 
-fn shard_record(state: &LinkState<'_>, namespace: &Namespace) -> Result<ShardRecord, Problem> {
-    let record = state.get(&ShardRecord::key(namespace), ShardRecord::decode)?;
+fn shard_record(state: &Records<'_>, namespace: &Namespace) -> Result<ShardRecord, Problem> {
+    let record = state.system_value(&ShardRecord::key(namespace), ShardRecord::decode)?;
     record.ok_or_else(|| not_sharded(namespace))
 }
 

@@ -8,7 +8,6 @@ use quipu_ledger::governance::{Level, SYSTEM_NAMESPACE};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Policy;
 use quipu_ledger::proof::StateQuery;
-use quipu_ledger::range::KeyRange;
 use quipu_ledger::state::StateKey;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -16,7 +15,7 @@ use utoipa::ToSchema;
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
 use crate::api::http::policies::{is_upgraded, policy_of};
-use crate::api::http::{Api, ApiResult, freshness, spec};
+use crate::api::http::{Api, ApiResult, available, freshness, spec};
 use crate::server::client_limits::MemoryReservation;
 use crate::server::json::{Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
@@ -82,9 +81,7 @@ pub(in crate::api::http) struct EntryPage {
 pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let namespace = params.namespace(2)?;
     let cursor = PageCursor::from_params(&mut params, |key| hex::decode(key).ok())?;
-    let mut range = KeyRange::new(namespace.clone(), params.take_bytes("prefix")?.unwrap_or_default());
-    range.end = params.take_bytes("end")?;
-    range.reverse = params.take_parsed("reverse")?.unwrap_or_default();
+    let range = params.take_range(&namespace)?;
     let (limit, consistency) = (params.take_limit()?, params.take_consistency()?);
     params.reject_unknown()?;
     let request = ExtendedRequestBody::ScanRange {
@@ -94,8 +91,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
         limit,
         consistency: cursor.consistency(&api, consistency),
     };
-    let (entries, next, height) = match api.service.handle_extended_request(request).await {
-        ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
+    let (entries, next, height) = match api.call_extended(request).await? {
         ResponseBody::Entries { entries, next, height } => (entries, next, height),
         ResponseBody::NotFound { height } => return Err(not_executed(height)),
         _ => return Err(unexpected_response()),
@@ -146,10 +142,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     } else {
         api.service.get_with_lock(&namespace, &key, consistency).await
     };
-    let (entry, height) = match response {
-        ResponseBody::Value { entry, height } => (entry, height),
-        ResponseBody::Unavailable(unavailable) => return Err(unavailable.into()),
-        _ => return Err(unexpected_response()),
+    let ResponseBody::Value { entry, height } = available(response)? else {
+        return Err(unexpected_response());
     };
     let Some(entry) = entry else {
         let mut detail = format!("the key has no value after block {height}");
@@ -159,17 +153,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
         return Err(Problem::new(NOT_FOUND, detail).with_lock_holder(holder));
     };
     if params.raw {
-        let headers = [
-            ("quipu-height", height.to_string()),
-            ("quipu-version", entry.version.to_string()),
-        ];
-        return match holder {
-            None => memory.raw(entry.value, headers),
-            Some(id) => {
-                let [height, version] = headers;
-                memory.raw(entry.value, [height, version, ("quipu-in-doubt", id.to_string())])
-            }
-        };
+        return memory.raw_value(entry, height, holder);
     }
     memory.json(&ValueView {
         entry: EntryView::new(namespace.as_str(), &entry),

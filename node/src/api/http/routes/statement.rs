@@ -11,7 +11,7 @@ use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, ApiResult, names, spec};
 use crate::server::client_limits::MemoryReservation;
-use crate::server::json::{Decimal, Digest, Number, Text, TransactionPosition, format_version, parse_version};
+use crate::server::json::{Decimal, Digest, Number, Text, TransactionPosition, parse_version};
 use crate::server::problem::{NOT_FOUND, Problem};
 
 /// The effect of one instruction on an account.
@@ -111,7 +111,7 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
     let view = |line| PostingView::of_line(line, definition.decimals, &namespace.membership);
     memory.json(&PostingPage {
         postings: page.items.iter().map(view).collect(),
-        next: page.next.map(|next| cursor.next(format_version(next), height)),
+        next: page.next.map(|next| cursor.next(next, height)),
         height: height.into(),
     })
 }

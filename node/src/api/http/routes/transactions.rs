@@ -113,12 +113,7 @@ pub(in crate::api::http) async fn submit(
     headers: HeaderMap,
     body: Body,
 ) -> ApiResult {
-    let (wait, deadline) = (
-        params
-            .take_choice("wait", &WAIT_LEVELS)?
-            .unwrap_or(WaitLevel::Committed),
-        take_deadline(&mut params)?,
-    );
+    let (wait, deadline) = take_wait(&mut params, WaitLevel::Committed)?;
     params.reject_unknown()?;
     let format = body::body_format(&headers)?;
     // The time that the body takes to arrive does not count against the wait for the result.
@@ -187,10 +182,7 @@ pub(in crate::api::http) async fn submit(
 )]
 pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut params: Params) -> ApiResult {
     let id = TransactionId(params.parse_segment(2, "id")?);
-    let (wait, deadline) = (
-        params.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(WaitLevel::Nothing),
-        take_deadline(&mut params)?,
-    );
+    let (wait, deadline) = take_wait(&mut params, WaitLevel::Nothing)?;
     params.reject_unknown()?;
     let receipt = api
         .find_transaction(id, (wait != WaitLevel::Nothing).then_some(deadline))
@@ -240,14 +232,8 @@ pub(in crate::api::http) async fn receipt(api: Api, memory: MemoryReservation, m
         api.find_transaction(id, None).await?;
         api.await_fresh_block(max_age).await?;
     }
-    match api
-        .prove(RequestBody::Prove {
-            id,
-            newest,
-            since: None,
-        })
-        .await?
-    {
+    let since = None;
+    match api.prove(RequestBody::Prove { id, newest, since }).await? {
         ResponseBody::Proof { receipt } => memory.raw(receipt.into_vec(), []),
         ResponseBody::NotCertified => Err(Problem::new(
             NOT_CERTIFIED,
@@ -258,8 +244,9 @@ pub(in crate::api::http) async fn receipt(api: Api, memory: MemoryReservation, m
     }
 }
 
-/// Removes the `timeout` parameter and converts it to a deadline.
-fn take_deadline(params: &mut Params) -> Result<Instant, Problem> {
+/// Removes the parameters `wait` and `timeout`, and converts the latter to a deadline.
+fn take_wait(params: &mut Params, default: WaitLevel) -> Result<(WaitLevel, Instant), Problem> {
+    let level = params.take_choice("wait", &WAIT_LEVELS)?.unwrap_or(default);
     let seconds: Option<u32> = params.take_parsed("timeout")?;
     let wait = seconds.map_or(MAX_WAIT, |seconds| Duration::from_secs(seconds.into()));
     if wait > MAX_WAIT {
@@ -268,7 +255,7 @@ fn take_deadline(params: &mut Params) -> Result<Instant, Problem> {
             MAX_WAIT.as_secs()
         )));
     }
-    Ok(deadline_after(wait))
+    Ok((level, deadline_after(wait)))
 }
 
 fn deadline_after(wait: Duration) -> Instant {
