@@ -143,9 +143,7 @@ impl ClientService {
             RequestBody::Submit { .. }
             | RequestBody::Backup { .. }
             | RequestBody::Transfer { .. }
-            | RequestBody::Supply(_) => ResponseBody::Unavailable(Unavailable::Invalid(
-                "this request type is not supported on this path".to_owned(),
-            )),
+            | RequestBody::Supply(_) => invalid("this request type is not supported on this path"),
             RequestBody::Lookup { id, expires_at } => self.serve_lookup(|| self.lookup(id, expires_at)).await,
             RequestBody::Prove { id, newest, since } => {
                 self.serve_lookup(|| self.prove(id, ReceiptOptions { newest, since }))
@@ -403,13 +401,15 @@ impl ClientService {
 
     fn get(&self, namespace: &Namespace, key: &[u8], at: Option<Height>) -> ResponseBody {
         let read = |view: &ReadView<'_>| read_value(view, namespace, key, at);
-        // Most current values are cached in memory. Reading them cannot block, which avoids `block_in_place`.
-        let cached = if at.is_none() {
-            self.store.try_read_cached(read)
-        } else {
-            Ok(None)
-        };
-        match cached {
+        match at {
+            None => self.serve_current(read),
+            Some(_) => self.serve_from_store(|| read(&self.store.view()?)),
+        }
+    }
+
+    /// Most current values are cached in memory. Reading them cannot block, which avoids `block_in_place`.
+    fn serve_current(&self, mut read: impl FnMut(&ReadView<'_>) -> Result<ResponseBody, StoreError>) -> ResponseBody {
+        match self.store.try_read_cached(&mut read) {
             Ok(Some(response)) => response,
             _ => self.serve_from_store(|| read(&self.store.view()?)),
         }
@@ -471,18 +471,12 @@ impl ClientService {
         let view = self.store.view()?;
         let executed = view.height();
         let requested = height.unwrap_or(executed);
-        if requested > executed {
-            return Ok(ResponseBody::Block {
-                block: None,
-                outcomes: Vec::new(),
-                height: executed,
-            });
-        }
-        let block = self
-            .store
-            .block(requested)?
-            .map(|block| serde_bytes::ByteBuf::from(block.encode()));
-        let outcomes = outcomes(&view, requested)?;
+        let (block, outcomes) = if requested > executed {
+            (None, Vec::new())
+        } else {
+            let encoded = self.store.block(requested)?.map(|block| block.encode().into());
+            (encoded, outcomes(&view, requested)?)
+        };
         Ok(ResponseBody::Block {
             block,
             outcomes,
@@ -501,7 +495,7 @@ fn read_value(
     let found = match at {
         Some(at) if at > height => {
             let text = format!("this node has not executed height {at} yet; its last executed block is {height}");
-            return Ok(ResponseBody::Unavailable(Unavailable::Invalid(text)));
+            return Ok(invalid(text));
         }
         _ if let Some(refusal) = check_served(view, namespace, key, at)? => {
             return Ok(ResponseBody::Unavailable(refusal));
@@ -513,6 +507,10 @@ fn read_value(
         entry: found.map(Entry::from),
         height: at.unwrap_or(height),
     })
+}
+
+fn invalid(reason: impl Into<String>) -> ResponseBody {
+    ResponseBody::Unavailable(Unavailable::Invalid(reason.into()))
 }
 
 fn outcomes(view: &ReadView<'_>, height: Height) -> Result<Vec<Outcome>, StoreError> {

@@ -2,12 +2,12 @@
 
 use quipu_client::protocol::{
     ChainGovernance, Consistency, ExtendedRequestBody, ExtendedResponseBody, NodeLevels, ResponseBody,
-    StatementLinesPage, StatementPage, Unavailable,
+    StatementLinesPage, StatementPage,
 };
 use quipu_ledger::operation::Version;
 use quipu_ledger::store::StoreError;
 
-use super::{ClientService, clamp_page_size};
+use super::{ClientService, clamp_page_size, invalid};
 
 impl ClientService {
     /// Like [`Self::handle_request`], for a request of `quipu-client/2`.
@@ -104,9 +104,7 @@ impl ClientService {
                 self.serve_read(Consistency::Linearizable, || self.values(&keys, before))
                     .await
             }
-            _ => ResponseBody::Unavailable(Unavailable::Invalid(
-                "this node does not support the request".to_owned(),
-            )),
+            _ => invalid("this node does not support the request"),
         }
     }
 

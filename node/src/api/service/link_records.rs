@@ -89,15 +89,11 @@ impl ClientService {
             return (ResponseBody::Unavailable(unavailable), None);
         }
         let mut holder = None;
-        let mut read = |view: &ReadView<'_>| {
+        let read = |view: &ReadView<'_>| {
             holder = LinkRecords::new(&self.store, view).lock_holder(namespace, key)?;
             read_value(view, namespace, key, None)
         };
-        let serve = || match self.store.try_read_cached(&mut read) {
-            Ok(Some(response)) => response,
-            _ => self.serve_from_store(|| read(&self.store.view()?)),
-        };
-        let response = self.confirm_and_serve(consistency, serve).await;
+        let response = self.confirm_and_serve(consistency, || self.serve_current(read)).await;
         (response, holder)
     }
 }

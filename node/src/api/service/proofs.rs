@@ -2,14 +2,14 @@
 //!
 //! Invariant: a proof is sent only if it fits into a response.
 
-use quipu_client::protocol::{MEMBERSHIP_PROOF, ResponseBody, Unavailable};
+use quipu_client::protocol::{MEMBERSHIP_PROOF, ResponseBody};
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::limits::{MAX_PROOF_BYTES, MAX_RECEIPT_BYTES};
 use quipu_ledger::proof::StateQuery;
 use quipu_ledger::prover::{AssembledProof, AssembledReceipt, ReceiptOptions};
 use quipu_ledger::store::StoreError;
 
-use super::{ClientService, clamp_page_size};
+use super::{ClientService, clamp_page_size, invalid};
 
 const TOO_MANY_CHANGES: &str = "the membership has changed too often for one proof; start from a later trusted block";
 const NO_JOURNAL: &str = "this network keeps no state journal: `state_proofs` is disabled in its genesis";
@@ -63,8 +63,4 @@ impl ClientService {
             },
         )
     }
-}
-
-fn invalid(reason: &str) -> ResponseBody {
-    ResponseBody::Unavailable(Unavailable::Invalid(reason.to_owned()))
 }

@@ -10,7 +10,7 @@ use quipu_ledger::limits::BLOCK_BATCH_BYTES;
 use quipu_ledger::store::StoreError;
 use quipu_ledger::sync::BackfillBlock;
 
-use super::ClientService;
+use super::{ClientService, invalid};
 
 /// The time after which a batch of blocks from the archive ends.
 const ARCHIVE_BATCH_TIME: Duration = Duration::from_millis(500);
@@ -40,10 +40,10 @@ impl ClientService {
     fn refusal_below_level(&self, level: Level) -> Option<ResponseBody> {
         let required = self.store.level_at(Height::MAX);
         (level < required).then(|| {
-            ResponseBody::Unavailable(Unavailable::Invalid(format!(
+            invalid(format!(
                 "upgrade needed: the chain is at protocol level {required}, and the requesting node implements only \
                  level {level}"
-            )))
+            ))
         })
     }
 

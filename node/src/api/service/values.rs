@@ -1,12 +1,12 @@
 //! Reads of many keys in one request, now or before a transaction, with which clients evaluate rules.
 
-use quipu_client::protocol::{ExtendedResponseBody, ResponseBody, Unavailable};
+use quipu_client::protocol::{ExtendedResponseBody, ResponseBody};
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::state::StateKey;
 use quipu_ledger::store::{ReadView, StoreError};
 use serde_bytes::ByteBuf;
 
-use super::{ClientService, MAX_PAGE_BYTES};
+use super::{ClientService, MAX_PAGE_BYTES, invalid};
 
 /// The most past values in one response. Each can need a block, possibly from the archive.
 const MAX_PAST_VALUES: usize = 4;
@@ -17,7 +17,7 @@ impl ClientService {
         for key in keys.iter().take(before.map_or(usize::MAX, |_| MAX_PAST_VALUES)) {
             let value = match StateKey::from_bytes(key) {
                 Ok(key) => value_before(&view, &key, before)?,
-                Err(error) => return Ok(ResponseBody::Unavailable(Unavailable::Invalid(error.to_string()))),
+                Err(error) => return Ok(invalid(error.to_string())),
             };
             bytes = bytes.saturating_add(value.as_ref().map_or(0, Vec::len));
             values.push(value.map(ByteBuf::from));
