@@ -33,6 +33,7 @@ pub use self::extra::ExtraSections;
 pub use self::index::IndexConfig;
 pub use self::inherit::{NewConfig, NodeSettings};
 pub(crate) use self::invalid::InvalidSetting;
+use self::invalid::check_range;
 pub use self::proxy::Proxy;
 pub use self::scrub::ScrubRate;
 pub use self::timing::Timing;
@@ -60,6 +61,8 @@ pub const PUBLIC_FILE: &str = "node.pub.toml";
 const MAX_CONFIG_BYTES: u64 = 64 * 1024;
 const HEADING: &str = "# Configuration of a Quipu node. Validate it with `quipu-node config check`.\n";
 const MIB: usize = 1024 * 1024;
+/// The upper limit of a setting in MiB.
+const MAX_MIB: u64 = 1024 * 1024;
 
 /// The contents of `node.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -270,26 +273,24 @@ fn read_text(path: &Path) -> Result<String, ConfigError> {
     match (length, text::decode(&bytes)) {
         (Err(source), _) => Err(ConfigError::Read { path, source }),
         (Ok(length), _) if length > MAX_CONFIG_BYTES => Err(ConfigError::TooLong { path, length }),
-        (_, Err(error)) => Err(ConfigError::Invalid {
-            path,
-            message: error.to_string(),
-        }),
+        (_, Err(error)) => Err(invalid(&path, error)),
         (_, Ok(text)) => Ok(text.to_owned()),
     }
 }
 
 /// Parses and checks the `text` of the file `path`, for a node in `dir`.
 fn parse(text: &str, path: &Path, dir: &Path) -> Result<(ConfigFile, ExtraSections), ConfigError> {
-    let invalid = |error: &dyn std::error::Error| ConfigError::Invalid {
-        path: path.to_owned(),
-        message: error.to_string(),
-    };
-    let (config, extra) = extra::parse(text).map_err(|error| invalid(&error))?;
-    config
-        .check()
-        .and_then(|()| extra.check(dir))
-        .map_err(|error| invalid(&error))?;
+    let (config, extra) = extra::parse(text).map_err(|error| invalid(path, error))?;
+    let checked = config.check().and_then(|()| extra.check(dir));
+    checked.map_err(|error| invalid(path, error))?;
     Ok((config, extra))
+}
+
+fn invalid(path: &Path, message: impl std::fmt::Display) -> ConfigError {
+    ConfigError::Invalid {
+        path: path.to_owned(),
+        message: message.to_string(),
+    }
 }
 
 impl ConfigFile {
@@ -359,30 +360,17 @@ impl ConfigFile {
     }
 
     fn check(&self) -> Result<(), InvalidSetting> {
-        let out_of_range = |field, min| InvalidSetting::OutOfRange {
-            field,
-            min,
-            max: 1024 * 1024,
-        };
         if self.max_clients == 0 {
             return Err(InvalidSetting::NoClients);
         }
-        if !(8..=1024 * 1024).contains(&self.memory.cache_mib) {
-            return Err(out_of_range("memory.cache_mib", 8));
-        }
-        if !(8..=1024 * 1024).contains(&self.memory.write_buffers_mib) {
-            return Err(out_of_range("memory.write_buffers_mib", 8));
-        }
-        let buffers = u64::try_from(self.memory.write_buffers_mib).unwrap_or(u64::MAX);
+        let [cache, buffers] = [self.memory.cache_mib, self.memory.write_buffers_mib].map(|mib| mib as u64);
+        check_range("memory.cache_mib", cache, 8..=MAX_MIB)?;
+        check_range("memory.write_buffers_mib", buffers, 8..=MAX_MIB)?;
         if (1..buffers).contains(&self.disk.min_free_mib) {
             return Err(InvalidSetting::MinFreeBelowBuffers { buffers });
         }
-        if self.disk.min_free_mib > 1024 * 1024 {
-            return Err(out_of_range("disk.min_free_mib", 0));
-        }
-        if self.disk.scrub_mib_per_second > 1024 * 1024 {
-            return Err(out_of_range("disk.scrub_mib_per_second", 0));
-        }
+        check_range("disk.min_free_mib", self.disk.min_free_mib, 0..=MAX_MIB)?;
+        check_range("disk.scrub_mib_per_second", self.disk.scrub_mib_per_second, 0..=MAX_MIB)?;
         if self.backup.dir.as_os_str().is_empty() || self.backup.dir.starts_with(DATA_DIR) {
             return Err(InvalidSetting::BackupDir);
         }

@@ -3,7 +3,6 @@
 use std::fmt::Display;
 use std::fs::File;
 use std::io::Read as _;
-use std::ops::RangeInclusive;
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +13,7 @@ use quipu_archive::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::invalid::check_range;
 use super::{DATA_DIR, InvalidSetting, SCRUB_DIR, STATE_SYNC_DIR};
 
 /// The maximum size of the credentials file, in bytes.
@@ -244,14 +244,6 @@ impl ArchiveConfig {
 fn invalid(field: &'static str, reason: impl Display) -> InvalidSetting {
     let reason = reason.to_string();
     InvalidSetting::Archive { field, reason }
-}
-
-fn check_range(field: &'static str, value: u64, range: RangeInclusive<u64>) -> Result<(), InvalidSetting> {
-    if range.contains(&value) {
-        return Ok(());
-    }
-    let (min, max) = range.into_inner();
-    Err(InvalidSetting::OutOfRange { field, min, max })
 }
 
 fn read_credentials(path: &Path) -> Result<S3Credentials, ArchiveError> {

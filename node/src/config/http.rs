@@ -134,19 +134,19 @@ impl HttpSettings {
 }
 
 fn is_host_name(host: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.:[]".contains(&byte);
     let port = host.rsplit_once(':').is_some_and(|(before, _)| !before.contains(':'));
-    !host.is_empty() && host.len() <= 253 && host.bytes().all(allowed) && !port
+    is_authority(host, 253) && !port
 }
 
 fn is_origin(origin: &str) -> bool {
-    let authority = ["http://", "https://"]
-        .iter()
-        .find_map(|scheme| origin.strip_prefix(scheme));
-    authority.is_some_and(|authority| {
-        let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.:[]".contains(&byte);
-        !authority.is_empty() && authority.len() <= 260 && authority.bytes().all(allowed)
-    })
+    let authority = origin.strip_prefix("http://").or(origin.strip_prefix("https://"));
+    authority.is_some_and(|authority| is_authority(authority, 260))
+}
+
+/// Whether `text` has 1 to `max_bytes` of the characters with which browsers write a host and its port.
+fn is_authority(text: &str, max_bytes: usize) -> bool {
+    let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.:[]".contains(&byte);
+    (1..=max_bytes).contains(&text.len()) && text.bytes().all(allowed)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use quipu_ledger::backup::{self, BackupError, MANIFEST_FILE, SETTINGS_FILE};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
-use super::{CONFIG_FILE, ConfigError, ConfigFile, HEADING, node_dir};
+use super::{CONFIG_FILE, ConfigError, ConfigFile, HEADING, invalid, node_dir};
 
 /// The settings that name a file or a directory which the node needs.
 const PATHS: [&str; 6] = [
@@ -175,13 +175,6 @@ fn setting<'t>(table: &'t mut Table, name: &str) -> Option<&'t mut Value> {
     let mut parts = name.split('.');
     let section = table.get_mut(parts.next()?)?;
     parts.try_fold(section, |value, part| value.get_mut(part))
-}
-
-fn invalid(path: &Path, message: impl std::fmt::Display) -> ConfigError {
-    ConfigError::Invalid {
-        path: path.to_owned(),
-        message: message.to_string(),
-    }
 }
 
 #[cfg(test)]

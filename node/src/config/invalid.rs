@@ -1,6 +1,7 @@
 //! The reasons for which the contents of `node.toml` are rejected.
 
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 
 use super::DATA_DIR;
 
@@ -73,4 +74,12 @@ pub(crate) enum InvalidSetting {
          heartbeats do not start an election"
     )]
     Heartbeat { min: u64, max: u64 },
+}
+
+pub(super) fn check_range(field: &'static str, value: u64, range: RangeInclusive<u64>) -> Result<(), InvalidSetting> {
+    if range.contains(&value) {
+        return Ok(());
+    }
+    let (min, max) = range.into_inner();
+    Err(InvalidSetting::OutOfRange { field, min, max })
 }

@@ -10,9 +10,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::Incarnation;
-use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_crypto::key::SecretKey;
 use quipu_crypto::{key_file, random};
-use quipu_genesis::{NodeFile, ReadError};
+use quipu_genesis::NodeFile;
 use quipu_ledger::atomic_file::{self, WriteOptions};
 use serde::{Deserialize, Serialize};
 
@@ -134,50 +134,40 @@ pub fn init_with(options: &InitOptions, config: &ConfigFile) -> Result<NodeFile,
 /// The same as for [`init`].
 pub fn init_from(options: &InitOptions, config: &NewConfig) -> Result<NodeFile, InitError> {
     let dir = &options.dir;
-    let io_error = |source| InitError::File {
-        path: dir.clone(),
-        source,
-    };
     if dir.join(CONFIG_FILE).exists() {
         return Err(InitError::Exists { dir: dir.clone() });
     }
     // This rolls back an interrupted attempt, so its key file does not fail the check below.
-    let staging = Staging::create(dir).map_err(io_error)?;
+    let staging = Staging::create(dir).map_err(file_error(dir))?;
     if dir.join(KEY_FILE).exists() {
         return Err(InitError::Exists { dir: dir.clone() });
     }
     let public = stage(&staging, options, config)?;
-    staging.publish(CONFIG_FILE).map_err(io_error)?;
+    staging.publish(CONFIG_FILE).map_err(file_error(dir))?;
     Ok(public)
 }
 
 /// Writes the files of a new node into `staging`.
 pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &NewConfig) -> Result<NodeFile, InitError> {
-    let InitOptions {
-        name,
-        address,
-        passphrase,
-        ..
-    } = options;
     staging.subdirectory(DATA_DIR).map_err(|source| match source.kind() {
         std::io::ErrorKind::AlreadyExists => InitError::Exists {
             dir: options.dir.clone(),
         },
-        _ => InitError::File {
-            path: options.dir.join(DATA_DIR),
-            source,
-        },
+        _ => file_error(&options.dir.join(DATA_DIR))(source),
     })?;
     let dir = staging.path();
     let data = dir.join(DATA_DIR);
     let key = SecretKey::generate().map_err(|error| InitError::Random(error.to_string()))?;
     let incarnation = Incarnation(random::bytes().map_err(|error| InitError::Random(error.to_string()))?);
-    key_file::write(&dir.join(KEY_FILE), &key, passphrase.as_deref())?;
+    key_file::write(&dir.join(KEY_FILE), &key, options.passphrase.as_deref())?;
     write_incarnation(&data, incarnation, false)?;
-    let public = public_file(name, address, key.public(), incarnation);
-    public
-        .write(&dir.join(PUBLIC_FILE))
-        .map_err(|error| InitError::Public(error.to_string()))?;
+    let public = NodeFile {
+        name: options.name.clone(),
+        key: key.public(),
+        incarnation,
+        address: options.address.clone(),
+    };
+    public.write(&dir.join(PUBLIC_FILE)).map_err(public_error)?;
     write_new(&dir.join(CONFIG_FILE), &config.text)?;
     atomic_file::sync_dir(dir).map_err(file_error(dir))?;
     Ok(public)
@@ -189,8 +179,7 @@ pub(crate) fn stage(staging: &Staging, options: &InitOptions, config: &NewConfig
 /// # Errors
 /// Returns an [`InitError`]. An existing next key is left unchanged.
 pub fn generate_next_key(dir: &Path, address: Option<String>, passphrase: Option<&str>) -> Result<NodeFile, InitError> {
-    let unreadable = |error: ReadError| InitError::Public(error.to_string());
-    let current = NodeFile::read(&dir.join(PUBLIC_FILE)).map_err(unreadable)?;
+    let current = NodeFile::read(&dir.join(PUBLIC_FILE)).map_err(public_error)?;
     let key = SecretKey::generate().map_err(|error| InitError::Random(error.to_string()))?;
     let public = NodeFile {
         key: key.public(),
@@ -198,9 +187,7 @@ pub fn generate_next_key(dir: &Path, address: Option<String>, passphrase: Option
         ..current
     };
     key_file::write(&dir.join(NEXT_KEY_FILE), &key, passphrase)?;
-    public
-        .write(&dir.join(NEXT_PUBLIC_FILE))
-        .map_err(|error| InitError::Public(error.to_string()))?;
+    public.write(&dir.join(NEXT_PUBLIC_FILE)).map_err(public_error)?;
     Ok(public)
 }
 
@@ -234,15 +221,6 @@ pub fn default_listen_address(address: &str) -> Option<SocketAddr> {
         _ => Ipv6Addr::UNSPECIFIED.into(),
     };
     Some(SocketAddr::new(ip, port.parse().ok()?))
-}
-
-fn public_file(name: &str, address: &str, key: PublicKey, incarnation: Incarnation) -> NodeFile {
-    NodeFile {
-        name: name.to_owned(),
-        key,
-        incarnation,
-        address: address.to_owned(),
-    }
 }
 
 /// Reads the incarnation of a data directory, and whether a store has been created for it.
@@ -292,6 +270,10 @@ fn write_new(path: &Path, text: &str) -> Result<(), InitError> {
     let mut file = File::create_new(path).map_err(file_error(path))?;
     let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
     written.map_err(file_error(path))
+}
+
+fn public_error(error: impl std::fmt::Display) -> InitError {
+    InitError::Public(error.to_string())
 }
 
 fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> InitError {

@@ -3,7 +3,7 @@
 use quipu_consensus::engine::EngineSettings;
 use serde::{Deserialize, Serialize};
 
-use super::InvalidSetting;
+use super::invalid::{InvalidSetting, check_range};
 use crate::limits::{ENGINE_SETTINGS, TICK_MS};
 
 /// Range of `election_ms`.
@@ -53,14 +53,7 @@ impl Timing {
     }
 
     pub(super) fn check(&self) -> Result<(), InvalidSetting> {
-        if !ELECTION_MS.contains(&self.election_ms) {
-            let (min, max) = ELECTION_MS.into_inner();
-            return Err(InvalidSetting::OutOfRange {
-                field: "timing.election_ms",
-                min,
-                max,
-            });
-        }
+        check_range("timing.election_ms", self.election_ms, ELECTION_MS)?;
         let max_heartbeat_ms = self.election_ms / HEARTBEATS_PER_ELECTION;
         if !(TICK_MS..=max_heartbeat_ms).contains(&self.heartbeat_ms) {
             return Err(InvalidSetting::Heartbeat {
