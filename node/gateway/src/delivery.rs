@@ -95,19 +95,6 @@ impl Deliveries {
         amend: Amend,
         ledgers: &Ledgers,
         plan: impl Future<Output = Result<Write, Problem>>,
-    ) -> (Reply, bool) {
-        let result = self.try_run(caller, headers, fingerprint, amend, ledgers, plan).await;
-        result.unwrap_or_else(|problem| (problem.into(), false))
-    }
-
-    async fn try_run(
-        &self,
-        caller: &str,
-        headers: &HeaderMap,
-        fingerprint: Fingerprint,
-        amend: Amend,
-        ledgers: &Ledgers,
-        plan: impl Future<Output = Result<Write, Problem>>,
     ) -> Result<(Reply, bool), Problem> {
         let Some(key) = Key::of(caller, headers)? else {
             return Ok((deliver(caller, None, amend, ledgers, plan.await?).await?.0, false));
@@ -226,13 +213,8 @@ async fn deliver(
     let journal: Arc<dyn Journal> = attempts.clone();
     let result = match write.shards {
         Some(shards) => {
-            Box::pin(
-                shards
-                    .with_memo(write.memo)
-                    .with_journal(journal)
-                    .apply(&write.operations),
-            )
-            .await
+            let shards = shards.with_memo(write.memo).with_journal(journal);
+            Box::pin(shards.apply(&write.operations)).await
         }
         None => {
             let ledger = ledgers.first();

@@ -59,22 +59,14 @@ pub(crate) async fn ready(State(gateway): State<Gateway>) -> Result<&'static str
 
 /// Whether a linearizable read succeeds with any key. One revoked member must not take the gateway out of service.
 async fn has_leader(gateway: &Gateway) -> bool {
-    let reads = FuturesUnordered::new();
-    for key in gateway.auth.keys() {
-        reads.push(async move {
-            // A gateway that is not ready gets no request that would open a new key.
-            let Ok(Ok(member)) = tokio::time::timeout(CHECK_TIMEOUT, gateway.open_key(&key, Instant::now())).await
-            else {
-                return false;
-            };
-            member
-                .ledgers
-                .first()
-                .client
-                .policy(&system_namespace(), CHECK_TIMEOUT)
-                .await
-                .is_ok()
-        });
-    }
+    let can_read = |key: String| async move {
+        // A gateway that is not ready gets no request that would open a new key.
+        let Ok(Ok(member)) = tokio::time::timeout(CHECK_TIMEOUT, gateway.open_key(&key, Instant::now())).await else {
+            return false;
+        };
+        let client = &member.ledgers.first().client;
+        client.policy(&system_namespace(), CHECK_TIMEOUT).await.is_ok()
+    };
+    let reads = FuturesUnordered::from_iter(gateway.auth.keys().into_iter().map(can_read));
     reads.any(std::future::ready).await
 }

@@ -172,7 +172,7 @@ impl WriteRequest {
             // Pinned here, so that the futures below hold a reference to it instead of a copy each.
             let plan = pin!(plan());
             let delivery = (self.gateway.deliveries).run(caller, headers, request, amend, &member.ledgers, plan);
-            let (reply, is_replay) = delivery.await;
+            let (reply, is_replay) = delivery.await.unwrap_or_else(|problem| (problem.into(), false));
             member.record_write(namespaces, reply.status == StatusCode::OK);
             if !reply.needs_new_plan() || retries.next().is_none() {
                 return Ok((reply, is_replay));
