@@ -112,7 +112,7 @@ impl Ring {
     pub fn report(&self, copy: &HeldCopy, reason: &dyn fmt::Display) {
         (self.on_damage)(&Damage::new(&copy.peer, copy.held.name, reason));
         let recheck = self.transport.call(&copy.peer, Request::Recheck(copy.held.name.first));
-        let _best_effort = self.transport.runtime.block_on(recheck);
+        let _best_effort = self.block_on(recheck);
     }
 
     /// Reports `error` if it shows that `copy` is wrong.

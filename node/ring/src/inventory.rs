@@ -57,10 +57,7 @@ impl Ring {
         );
         let height = self.ledger.height().unwrap_or(Height::MAX);
         let answers = stream::iter(&peers).map(|(peer, _)| self.copies_of(peer, length, height));
-        let answers: Vec<_> = self
-            .transport
-            .runtime
-            .block_on(answers.buffered(CONCURRENT_REQUESTS).collect());
+        let answers: Vec<_> = self.block_on(answers.buffered(CONCURRENT_REQUESTS).collect());
         let mut inventory = Inventory {
             peers: Vec::new(),
             copies: BTreeMap::new(),

@@ -274,18 +274,13 @@ impl ArchivePeer {
             () = stop => Ok(()),
             outcome = self.outcome.recv() => outcome.unwrap_or(Ok(())),
         };
-        let (shared, endpoint) = (Arc::clone(&self.shared), self.endpoint);
-        let _unless_panicked = self
-            .shared
-            .ring
-            .transport
-            .runtime
-            .spawn(async move {
-                let code = CloseCode::Stopping;
-                endpoint.close(code.number(), code.meaning().as_bytes());
-                overlay::leave(&shared).await;
-            })
-            .await;
+        let runtime = self.shared.ring.transport.runtime;
+        let leaving = runtime.spawn(async move {
+            let code = CloseCode::Stopping;
+            self.endpoint.close(code.number(), code.meaning().as_bytes());
+            overlay::leave(&self.shared).await;
+        });
+        let _unless_panicked = leaving.await;
         outcome
     }
 }

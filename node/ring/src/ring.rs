@@ -106,6 +106,11 @@ impl Ring {
         })
     }
 
+    /// Runs requests on the transport's runtime, and blocks until they end.
+    pub(crate) fn block_on<T>(&self, requests: impl Future<Output = T>) -> T {
+        self.transport.runtime.block_on(requests)
+    }
+
     /// The number of blocks in a full segment, which is the same for all peers of a ring.
     pub(crate) fn segment_length(&self) -> io::Result<SegmentLength> {
         if self.length.lock().is_none() {
@@ -177,7 +182,7 @@ impl Ring {
         if let Some((_, peers)) = recent.filter(|(found_at, _)| found_at.elapsed() < ENTRY_LIFETIME) {
             return Ok(peers);
         }
-        let mut found = self.transport.runtime.block_on(self.describe_known_peers())?;
+        let mut found = self.block_on(self.describe_known_peers())?;
         let is_linked = found.iter().any(|(_, description)| !description.is_alone);
         found.retain(|(_, description)| description.is_alone != is_linked);
         let organisations_with = |blocks: u64| {
@@ -287,7 +292,7 @@ impl PeerWalk<'_> {
             match self.walk.poll() {
                 Step::Ask(peer, request) => {
                     let asked = self.ring.ask(&peer, None, request);
-                    let response = self.ring.transport.runtime.block_on(asked);
+                    let response = self.ring.block_on(asked);
                     self.ring
                         .remember(response.as_ref().map(|response| response.own.clone()));
                     self.walk.on_response(response);
@@ -333,7 +338,7 @@ impl Survey<'_> {
                 peer,
                 organisation,
             });
-            self.asked = ring.transport.runtime.block_on(join_all(answers)).into_iter();
+            self.asked = ring.block_on(join_all(answers)).into_iter();
         }
         Ok(self.asked.next())
     }

@@ -138,7 +138,7 @@ impl Ring {
             }
         }
         let holding = self.holding(&neighbour.peer, local.name.first);
-        neighbour.holding = self.transport.runtime.block_on(holding);
+        neighbour.holding = self.block_on(holding);
         match self.examine(neighbour, local)? {
             CopyState::Intact => {
                 placement.sent = placement.sent.saturating_add(1);

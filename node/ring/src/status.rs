@@ -79,10 +79,7 @@ impl Ring {
             let described = async { Ok((count.clone()?, self.description(contact).await?)) };
             self.peer_status(contact, organisation, described.await)
         });
-        let peers: Vec<PeerStatus> = self
-            .transport
-            .runtime
-            .block_on(peers.buffered(CONCURRENT_REQUESTS).collect());
+        let peers: Vec<PeerStatus> = self.block_on(peers.buffered(CONCURRENT_REQUESTS).collect());
         let staying = peers.iter().filter(|peer| peer.failure.is_none() && !peer.is_leaving);
         let running: BTreeSet<&str> = staying.map(|peer| peer.organisation.as_str()).collect();
         let segments = self.segments(&inventory)?;

@@ -23,11 +23,7 @@ pub(super) fn receive(
     let mut left = usize::try_from(bytes).map_err(cannot_store)?;
     frames.set_cap(CHUNK_BYTES);
     while left > 0 {
-        let chunk = shared
-            .ring
-            .transport
-            .runtime
-            .block_on(within(CHUNK_TIMEOUT, frames.next()));
+        let chunk = shared.ring.block_on(within(CHUNK_TIMEOUT, frames.next()));
         let chunk = chunk
             .ok()
             .flatten()

@@ -178,11 +178,9 @@ async fn serve_request(
         }),
         Request::Inventory(from) => Response::Inventory(shared.store.inventory(from)),
         Request::Recheck(first) => {
-            shared
-                .store
-                .held(first)
-                .into_iter()
-                .for_each(|_| shared.repairs.request_check(first));
+            if shared.store.held(first).is_some() {
+                shared.repairs.request_check(first);
+            }
             Response::Done
         }
         Request::Read { copy, start, length } => return send_range(&shared, &mut send, copy, start, length).await,
