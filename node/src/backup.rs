@@ -14,7 +14,6 @@ use std::thread;
 use quipu_client::protocol::{ResponseBody, Unavailable};
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::block::Items;
 use quipu_ledger::membership::Organisation;
 use quipu_ledger::store::{Store, StoreError};
 use tokio::sync::watch;
@@ -173,10 +172,9 @@ fn operating_organisation(store: &Store, slot: Slot) -> Result<Option<Organisati
     let Some(block) = store.block(membership_height)? else {
         return Ok(None);
     };
-    let Items::Membership(record) = &block.body().items else {
+    let Some(membership) = block.membership() else {
         return Ok(None);
     };
-    let membership = record.membership();
     let mut organisations = membership.organisations.iter();
     let operator = membership.node(slot).map(|node| &node.organisation);
     Ok(operator

@@ -310,51 +310,39 @@ impl Requester<'_> {
     /// Sends a step. `is_first` means that no ledger knows the intent yet.
     async fn perform(&self, task: &Task, decided_at: Height, is_first: bool) -> Result<Effect, LinkedError> {
         let (intent, home) = (self.signed.intent.clone(), self.signed.intent.home);
-        match task {
-            Task::Prepare(network) => self.prepare(*network, is_first).await,
-            Task::Decide(decision, sources) => {
+        let (target, step, status, decision) = match *task {
+            Task::Prepare(network) => return self.prepare(network, is_first).await,
+            Task::Decide(decision, ref sources) => {
                 let key = StatusRecord::key(self.id);
                 let prove = |source: &NetworkId| {
                     let height = self.views.get(source).map_or(Height::ZERO, |view| view.status_at);
                     self.prove(home, *source, &key, height)
                 };
                 let proofs = try_join_all(sources.iter().map(prove)).await?;
-                let (decision, proofs) = (*decision, sources.iter().copied().zip(proofs).collect());
-                let height = self
-                    .send(
-                        home,
-                        Step::Decide {
-                            intent,
-                            decision,
-                            proofs,
-                        },
-                    )
-                    .await?;
-                Ok(Effect(None, Some(decision), height))
+                let proofs = sources.iter().copied().zip(proofs).collect();
+                let step = Step::Decide {
+                    intent,
+                    decision,
+                    proofs,
+                };
+                (home, step, None, Some(decision))
             }
             Task::Finish(network, decision) => {
-                let authority = if *network == home {
+                let authority = if network == home {
                     Authority::Home
                 } else {
-                    Authority::Proof(
-                        self.prove(*network, home, &DecisionRecord::key(self.id), decided_at)
-                            .await?,
-                    )
+                    let key = DecisionRecord::key(self.id);
+                    Authority::Proof(self.prove(network, home, &key, decided_at).await?)
                 };
-                let decision = *decision;
-                let height = self
-                    .send(
-                        *network,
-                        Step::Finish {
-                            intent,
-                            decision,
-                            authority,
-                        },
-                    )
-                    .await?;
-                Ok(Effect(Some(IntentStatus::after(decision)), None, height))
+                let step = Step::Finish {
+                    intent,
+                    decision,
+                    authority,
+                };
+                (network, step, Some(IntentStatus::after(decision)), None)
             }
-        }
+        };
+        Ok(Effect(status, decision, self.send(target, step).await?))
     }
 
     /// Prepares the intent on a ledger or, if the ledger will not, records its refusal.

@@ -123,12 +123,8 @@ impl Ledger {
                 .ok()?;
             Some((NetworkId(id), Contact::decode(&entry.value).ok()?))
         };
-        Ok(self
-            .scan(CONTACT_PREFIX.as_bytes())
-            .await?
-            .iter()
-            .filter_map(decode)
-            .collect())
+        let entries = self.scan(CONTACT_PREFIX.as_bytes()).await?;
+        Ok(entries.iter().filter_map(decode).collect())
     }
 
     /// The intents that are in doubt on this ledger, each with the height of the block that prepared it.
@@ -137,12 +133,8 @@ impl Ledger {
     /// [`LinkedError::Read`].
     pub async fn open_intents(&self) -> Result<Vec<(SignedIntent, Height)>, LinkedError> {
         let decode = |entry: &Entry| Some((SignedIntent::decode(&entry.value).ok()?, entry.version.height));
-        Ok(self
-            .scan(OPEN_PREFIX.as_bytes())
-            .await?
-            .iter()
-            .filter_map(decode)
-            .collect())
+        let entries = self.scan(OPEN_PREFIX.as_bytes()).await?;
+        Ok(entries.iter().filter_map(decode).collect())
     }
 
     /// The intent that has locked a key, which is then in doubt. The key of a sharded namespace must be the stored one.

@@ -112,26 +112,17 @@ impl Shards {
                 .filter(|(bucket, _)| record.serving.contains(*bucket));
             let (staying, leaving): (Vec<_>, Vec<_>) = served.partition(|(_, owner)| **owner == network);
             settled = settled.saturating_add(staying.len());
+            let planned = |target, buckets| PlannedMove {
+                source,
+                target,
+                buckets,
+            };
             if let Some(Outgoing { target, buckets, .. }) = record.outgoing {
-                moves.insert(
-                    0,
-                    PlannedMove {
-                        source,
-                        target,
-                        buckets,
-                    },
-                );
+                moves.insert(0, planned(target, buckets));
             } else if let Some((_, target)) = leaving.iter().copied().find(|(_, owner)| responding.contains(owner)) {
-                let buckets = leaving
-                    .iter()
-                    .filter(|(_, owner)| *owner == target)
-                    .map(|(bucket, _)| *bucket);
-                let (target, buckets) = (*target, buckets.take(BUCKETS_PER_MOVE).collect());
-                moves.push(PlannedMove {
-                    source,
-                    target,
-                    buckets,
-                });
+                let to_target = leaving.iter().filter(|(_, owner)| *owner == target);
+                let buckets = to_target.map(|(bucket, _)| *bucket).take(BUCKETS_PER_MOVE);
+                moves.push(planned(*target, buckets.collect()));
             }
         }
         progress.remaining = owners.len().saturating_sub(settled);

@@ -384,14 +384,8 @@ impl Draft {
         hold: &Name,
     ) -> Result<Option<Account>, PlanError> {
         for (_, made) in self.earlier_attempts(context).await? {
-            if let AssetAction::Post {
-                hold: closed,
-                payment: Payment { from, .. },
-            }
-            | AssetAction::Void { hold: closed, from, .. } = made.action
-                && closed == *hold
-            {
-                return Ok(Some(from));
+            if let Some((_, from)) = closed_hold(&made.action).filter(|(closed, _)| *closed == hold) {
+                return Ok(Some(from.clone()));
             }
         }
         Ok(None)
@@ -410,6 +404,15 @@ impl Draft {
             attempts.extend(stored.map(|stored| (id, stored.value)));
         }
         Ok(attempts)
+    }
+}
+
+/// The id and the payer of the hold that a post or a void closes.
+pub(super) const fn closed_hold(action: &AssetAction) -> Option<(&Name, &Account)> {
+    match action {
+        AssetAction::Post { hold, payment } => Some((hold, &payment.from)),
+        AssetAction::Void { hold, from, .. } => Some((hold, from)),
+        _ => None,
     }
 }
 

@@ -6,7 +6,7 @@ use quipu_ledger::asset::{Account, AccountStatus, Amount, AssetAction, Balance, 
 use quipu_ledger::policy::Detail;
 
 use super::context::{AssetContext, shell_word};
-use super::draft::hold_of;
+use super::draft::{closed_hold, hold_of};
 use super::prepared::Prepared;
 use super::{id_scope, refund};
 
@@ -326,14 +326,7 @@ impl<'p> Refusal<'p> {
 
     /// The hold that the refused post or void names.
     async fn hold(&self, context: &mut AssetContext) -> Option<OpenHold> {
-        let (AssetAction::Post {
-            hold,
-            payment: Payment { from, .. },
-        }
-        | AssetAction::Void { hold, from, .. }) = &self.refused.instruction.action
-        else {
-            return None;
-        };
+        let (hold, from) = closed_hold(&self.refused.instruction.action)?;
         let (owner, id) = (from.owner.clone(), hold.clone());
         let assets = context.assets(&self.refused.namespace).await.ok()?;
         hold_of(assets.instruction(&InstructionId { owner, id }).await.ok()??.value)
