@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_ledger::backup::{self, BackupError, BackupManifest, FileMismatch, MANIFEST_FILE, STORE_DIR};
-use quipu_ledger::export::ExportWriter;
 use quipu_ledger::store::Store;
 use quipu_ledger::transfer;
 use quipu_ledger::verify::{self, AuditFinding, FindingLocation, VerifyOptions};
 
+use crate::fixture::export;
 use crate::fixture::filled::{CERTIFIED, EXECUTED, Filled, TIP, fill};
 
 struct Backup {
@@ -98,22 +98,9 @@ fn neither_a_backup_nor_an_import_has_the_files_of_the_index() {
     assert!(has_index(backup.dir.path().join("store")));
     assert!(!has_index(backup.path().join(STORE_DIR)));
 
-    let mut export = ExportWriter::begin(Vec::new()).unwrap();
-    for block in &backup.filled.blocks {
-        export.put(block, None).unwrap();
-    }
-    let (export, dir, options) = (
-        export.end().unwrap(),
-        tempfile::tempdir().unwrap(),
-        VerifyOptions::default(),
-    );
-    let report = transfer::import(
-        (export.as_slice(), 0),
-        &backup.filled.genesis,
-        dir.path(),
-        options,
-        &mut |_| (),
-    );
+    let (export, dir) = (export(&backup.filled.blocks), tempfile::tempdir().unwrap());
+    let (genesis, options) = (&backup.filled.genesis, VerifyOptions::default());
+    let report = transfer::import((export.as_slice(), 0), genesis, dir.path(), options, &mut |_| ());
     assert_eq!(report.unwrap().findings, []);
     assert!(!has_index(dir.path().join(STORE_DIR)));
 }
@@ -156,18 +143,12 @@ fn each_wrong_file_is_named() {
 fn a_manifest_is_believed_in_nothing() {
     let backup = Backup::new();
     let path = backup.path().join(MANIFEST_FILE);
-    let sound = fs::read(&path).unwrap();
+    let sound = fs::read_to_string(&path).unwrap();
     let write = |manifest: &BackupManifest| fs::write(&path, manifest.encode()).unwrap();
     let wrong = [("wrong_manifest", MANIFEST_FILE.to_owned())];
 
     // Changed by hand, cut, and gone.
-    fs::write(
-        &path,
-        String::from_utf8(sound.clone())
-            .unwrap()
-            .replace("executed 40", "executed 39"),
-    )
-    .unwrap();
+    fs::write(&path, sound.replace("executed 40", "executed 39")).unwrap();
     assert_eq!(backup.found(), wrong);
     fs::write(&path, &sound[..sound.len() / 2]).unwrap();
     assert_eq!(backup.found(), wrong);

@@ -96,31 +96,16 @@ const FORGERIES: [Forgery; 8] = [
 
 fn forge(how: Forgery, header: &Header, signers: &[(u32, bool, SecretKey)]) -> Certificate {
     let good = certificate(header, Term(2), signers);
-    let mut forged = good.clone();
+    let (mut forged, mut other) = (good.clone(), header.clone());
     match how {
         Forgery::AnotherNetwork => {
-            let network = NetworkId(Hash::of(Context::Network, &[b"another"]));
-            let elsewhere = certificate(
-                &Header {
-                    network,
-                    ..header.clone()
-                },
-                Term(2),
-                signers,
-            );
-            forged.signatures = elsewhere.signatures;
+            other.network = NetworkId(Hash::of(Context::Network, &[b"another"]));
+            forged.signatures = certificate(&other, Term(2), signers).signatures;
         }
         Forgery::AnotherView => forged = certificate(header, Term(3), signers),
         Forgery::AnotherMembership => {
-            let membership = Height(7);
-            forged = certificate(
-                &Header {
-                    membership,
-                    ..header.clone()
-                },
-                Term(2),
-                signers,
-            );
+            other.membership = Height(7);
+            forged = certificate(&other, Term(2), signers);
             forged.hash = good.hash;
         }
         Forgery::SignerTwice => forged.signatures.insert(0, good.signatures[0]),
@@ -184,10 +169,7 @@ proptest! {
         let mut parts = vec![Part::Stays; usize::try_from(SLOTS).unwrap()];
         parts[..learners].fill(Part::Learns);
         let (members, header) = joint(&parts);
-        let signers: Vec<(u32, bool, SecretKey)> = members
-            .voters()
-            .map(|node| (node.slot.get(), false, node_key(node.slot.get())))
-            .collect();
+        let signers = by(&Vec::from_iter(members.voters().map(|node| node.slot.get())));
         certificate::verify(&certificate(&header, Term(2), &signers), &header, &members).unwrap();
         prop_assert!(certificate::verify(&forge(how, &header, &signers), &header, &members).is_err());
         // A learner's signature, however good, does not belong there either.
@@ -204,9 +186,8 @@ fn a_stored_block_is_checked_again_without_the_earlier_block_that_its_certificat
     let tip = ChainTip::genesis(&genesis(1, membership(3))).unwrap();
     let first = tip.check(&opening(&tip, Term(1), 0, &[0, 2])).unwrap();
     let second = first.check(&next(&first, transactions_of(Vec::new()))).unwrap();
-    let signers = [(0, false, node_key(0)), (2, false, node_key(2))];
     let mut body = transactions_of(Vec::new());
-    body.certificate = Some(certificate(first.header(), Term(1), &signers));
+    body.certificate = Some(certificate(first.header(), Term(1), &by(&[0, 2])));
     let block = next(&second, body);
     assert_eq!(second.check(&block).unwrap_err().code(), "certificate_of_stranger");
     second.check_stored(&block).unwrap();

@@ -1,7 +1,6 @@
 //! Fixture: a stored chain that three founding nodes write, execute and certify, with membership changes.
 
 use quipu_crypto::id::{Height, Incarnation, Slot, Term, TransactionId};
-use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{Membership, SignedRequest};
@@ -15,9 +14,6 @@ use quipu_ledger::transaction::SignedTransaction;
 
 use super::fixture::*;
 use crate::generated::names::approvals;
-
-/// The signers of a certificate: slot, whether it signs as an outgoing voter, and key.
-pub type Signers = Vec<(u32, bool, SecretKey)>;
 
 /// A store with its chain tip and membership, to which tests append blocks.
 pub struct Chain {
@@ -53,9 +49,8 @@ impl Chain {
     /// Appends a block without validating it. The next block builds on it.
     pub fn write(&mut self, block: &Block) {
         self.tip = self.tip.extend(block).unwrap();
-        self.store
-            .write_log(&[LogChange::Append(block.clone())], false)
-            .unwrap();
+        let append = LogChange::Append(block.clone());
+        self.store.write_log(&[append], false).unwrap();
         self.executor.execute(block).unwrap();
     }
 
@@ -70,14 +65,15 @@ impl Chain {
         transaction(self.tip.network(), u8::from(audits), self.count, late, operations)
     }
 
+    /// Appends a block with the transactions.
+    pub fn append(&mut self, transactions: Vec<SignedTransaction>) {
+        self.write(&next(&self.tip, transactions_of(transactions)));
+    }
+
     /// Appends a block with the transactions and a second one that commits to their results, which `signers` certify.
     pub fn settle(&mut self, transactions: Vec<SignedTransaction>, signers: &Signers) {
-        self.write(&next(&self.tip, transactions_of(transactions)));
-        self.write(&next_executed(
-            &self.tip,
-            self.executor.executed(),
-            transactions_of(Vec::new()),
-        ));
+        self.append(transactions);
+        self.write(&next_executed(&self.tip, self.executed(), transactions_of(Vec::new())));
         self.certify(signers);
     }
 
@@ -111,9 +107,14 @@ impl Chain {
         self.end_change(&certificate);
     }
 
+    /// Appends the block that begins a change.
+    pub fn enter_joint(&mut self, request: SignedRequest) {
+        self.write(&next(&self.tip, membership_of(self.tip.begin_change(request))));
+    }
+
     /// Enters the joint membership, and appends a block that `signers` certify.
     pub fn begin_change(&mut self, request: SignedRequest, signers: &Signers) -> Certificate {
-        self.write(&next(&self.tip, membership_of(self.tip.begin_change(request))));
+        self.enter_joint(request);
         self.idle();
         self.certify(signers)
     }
@@ -126,7 +127,7 @@ impl Chain {
 
     /// A block without transactions.
     pub fn idle(&mut self) {
-        self.write(&next(&self.tip, transactions_of(Vec::new())));
+        self.append(Vec::new());
     }
 
     /// The execution commitment after the blocks so far.
@@ -139,20 +140,12 @@ impl Chain {
         self.recover_until(slot, 60_000);
     }
 
-    /// The same, by another request.
-    pub fn recover_asked_later(&mut self, slot: u32) {
-        self.recover_until(slot, 70_000);
-    }
-
-    fn recover_until(&mut self, slot: u32, expires_in: u64) {
+    /// The same, by a request that expires `expires_in` milliseconds after the last block.
+    pub fn recover_until(&mut self, slot: u32, expires_in: u64) {
         let request = recovery_request(&self.tip, self.tip.header().time.plus(expires_in), Slot(slot));
         let approvals = approvals(&request.hash(), 2);
-        self.write(&recovery_block(
-            &self.tip,
-            SignedRecovery { request, approvals },
-            slot,
-            &node_key(slot),
-        ));
+        let request = SignedRecovery { request, approvals };
+        self.write(&recovery_block(&self.tip, request, slot, &node_key(slot)));
         self.write(&opening(&self.tip, self.tip.id().term.next(), slot, &[slot]));
     }
 
@@ -179,15 +172,7 @@ impl Chain {
     }
 }
 
-/// Returns these nodes as signers, with their genesis keys and not as outgoing voters.
-pub fn by(slots: &[u32]) -> Signers {
-    slots.iter().map(|slot| (*slot, false, node_key(*slot))).collect()
-}
-
 /// Returns the genesis membership with the last node replaced by `comes`.
 pub fn with_newcomer(comes: u32) -> Membership {
-    let mut membership = membership(3);
-    membership.nodes[2] = node(comes, &node_key(comes));
-    membership.next_slot = Slot(comes + 1);
-    membership
+    with_nodes(&[0, 1, comes])
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use fixture::filled::{EXECUTED, TIP};
-use fixture::raw::{RETIRED, Raw, copy_of, key, original, place, verify_at};
+use fixture::raw::{RETIRED, Raw, copy_of, key, open_db, original, place, put_record, verify_at, verify_store};
 use fixture::*;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -16,16 +16,20 @@ use quipu_ledger::block::Block;
 use quipu_ledger::store::schema::{Family, height_key, meta};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::verify::{self, AuditFinding, FindingLocation, VerifyError, VerifyOptions};
-use quipu_testkit::files::edit;
+use quipu_testkit::files::{edit, names, paths};
 
 use crate::fixture;
-use crate::fixture::raw::put_record;
 
 fn cut_from(raw: &Raw, first: Height) {
     for height in first.get()..=TIP.get() {
         raw.delete(Family::Headers, &height_key(Height(height)));
         raw.delete(Family::Bodies, &height_key(Height(height)));
     }
+}
+
+/// Verifies a copy of the original store.
+fn verified(dir: &Path) -> verify::VerifyReport {
+    verify_store(dir, &original().1.genesis)
 }
 
 fn expecting(height: Height, hash: Hash) -> VerifyOptions {
@@ -44,7 +48,7 @@ fn a_whole_but_shorter_copy_is_sound_unless_more_is_expected() {
     let raw = Raw::new();
     cut_from(&raw, EXECUTED.next());
     let dir = raw.into_dir();
-    let report = verify_at(dir.path(), VerifyOptions::default()).unwrap();
+    let report = verified(dir.path());
     assert_eq!((report.findings.clone(), report.height), (vec![], EXECUTED));
     let report = verify_at(dir.path(), expecting(EXECUTED, hash_at(EXECUTED))).unwrap();
     assert!(report.ok());
@@ -91,32 +95,20 @@ fn a_copy_whose_parts_disagree_about_its_end_is_truncated() {
         "what is known to be committed speaks against it, too"
     );
 
-    let raw = Raw::new();
-    raw.put(Family::Meta, meta::COMMIT, &height_key(Height(50)));
-    raw.finds("truncated", &FindingLocation::Height(TIP.next()));
+    Raw::with(Family::Meta, meta::COMMIT, &height_key(Height(50)))
+        .finds("truncated", &FindingLocation::Height(TIP.next()));
 
     for family in [Family::Headers, Family::Bodies] {
-        let raw = Raw::new();
-        raw.delete(family, &height_key(TIP));
-        raw.finds("truncated", &FindingLocation::Height(TIP));
+        Raw::without(family, &height_key(TIP)).finds("truncated", &FindingLocation::Height(TIP));
     }
-}
-
-fn one_finding(result: Result<verify::VerifyReport, VerifyError>) -> (&'static str, String) {
-    let report = result.unwrap();
-    assert_eq!(report.findings.len(), 1);
-    (report.findings[0].kind, report.findings[0].detail.clone())
 }
 
 #[test]
 fn another_network_and_a_wrong_genesis_file_are_told_apart() {
     let verify_against = |genesis: &Block| {
-        one_finding(verify::run(
-            original().0.path(),
-            genesis,
-            VerifyOptions::default(),
-            &mut |_| {},
-        ))
+        let report = verify_store(original().0.path(), genesis);
+        assert_eq!(report.findings.len(), 1);
+        (report.findings[0].kind, report.findings[0].detail.clone())
     };
     // The same nodes, but another document: an older or edited genesis file.
     let mut edited = membership(3);
@@ -128,11 +120,7 @@ fn another_network_and_a_wrong_genesis_file_are_told_apart() {
         "{detail}"
     );
 
-    let mut others = membership(3);
-    for (node, number) in others.nodes.iter_mut().zip(50..) {
-        node.key = fixture::key(number).public();
-    }
-    let (kind, detail) = verify_against(&genesis(3, others));
+    let (kind, detail) = verify_against(&genesis(3, taken_over()));
     assert_eq!(kind, "other_network");
     assert!(detail.starts_with("the copy belongs to another network: "), "{detail}");
 
@@ -169,30 +157,27 @@ fn a_fresh_store_and_one_that_never_executed_are_sound() {
 #[test]
 fn a_folder_that_is_not_a_store_is_an_error() {
     let empty = tempfile::tempdir().unwrap();
-    assert!(matches!(
-        verify_at(empty.path(), VerifyOptions::default()),
-        Err(VerifyError::NoStore { .. })
-    ));
-    let missing = empty.path().join("missing");
-    assert!(matches!(
-        verify_at(&missing, VerifyOptions::default()),
-        Err(VerifyError::NoStore { .. })
-    ));
-    let raw = Raw::new();
-    raw.put(Family::Meta, meta::FORMAT, &9_u32.to_be_bytes());
-    let result = raw.verify_with(VerifyOptions::default());
+    for dir in [empty.path(), &empty.path().join("missing")] {
+        let result = verify_at(dir, VerifyOptions::default());
+        assert!(matches!(result, Err(VerifyError::NoStore { .. })));
+    }
+    let result = Raw::with(Family::Meta, meta::FORMAT, &9_u32.to_be_bytes()).verify_with(VerifyOptions::default());
     assert!(matches!(result, Err(VerifyError::Format { found: 9, known: 5, .. })));
-    let raw = Raw::new();
-    raw.delete(Family::Meta, meta::FORMAT);
+    let raw = Raw::without(Family::Meta, meta::FORMAT);
     assert_eq!(raw.verify().findings[0].kind, "damaged_database");
 }
 
 /// Files of a copy, the largest first.
 fn files(dir: &Path, suffix: &str) -> Vec<PathBuf> {
-    let paths = std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
+    let paths = paths(dir).into_iter();
     let mut files: Vec<PathBuf> = paths.filter(|path| path.to_str().unwrap().ends_with(suffix)).collect();
     files.sort_by_key(|path| std::cmp::Reverse((std::fs::metadata(path).unwrap().len(), path.clone())));
     files
+}
+
+/// The file of a copy whose name starts with `prefix`.
+fn file_named(dir: &Path, prefix: &str) -> PathBuf {
+    dir.join(names(dir).iter().find(|name| name.starts_with(prefix)).unwrap())
 }
 
 fn flip(path: &Path, at: usize) {
@@ -209,7 +194,7 @@ fn a_flipped_byte_in_a_table_is_named_by_height_or_key() {
         let path = copy.path().join(table.file_name().unwrap());
         // The first data block of the table.
         flip(&path, 20);
-        let report = verify_at(copy.path(), VerifyOptions::default()).unwrap();
+        let report = verified(copy.path());
         assert!(!report.ok(), "{}", table.display());
         let first = &report.findings[0];
         assert!(!matches!(first.place, FindingLocation::Copy), "{first}");
@@ -221,14 +206,14 @@ fn a_missing_table_is_found() {
     for table in files(original().0.path(), ".sst") {
         let copy = copy_of(original().0.path());
         std::fs::remove_file(copy.path().join(table.file_name().unwrap())).unwrap();
-        let report = verify_at(copy.path(), VerifyOptions::default()).unwrap();
+        let report = verified(copy.path());
         assert_eq!(report.findings[0].kind, "damaged_database", "{}", report.findings[0]);
     }
 }
 
 /// A copy of a node that was killed: its blocks are in the write-ahead log only, and all that it executed is lost, but
 /// for block 0 where that was `flushed`.
-fn killed(flushed: bool) -> (tempfile::TempDir, Block) {
+fn killed(flushed: bool) -> tempfile::TempDir {
     let source = tempfile::tempdir().unwrap();
     let block_0 = genesis(1, membership(3));
     let store = Store::create(source.path(), block_0.header().network, &block_0, Incarnation([1; 16])).unwrap();
@@ -240,15 +225,14 @@ fn killed(flushed: bool) -> (tempfile::TempDir, Block) {
         store.write_log(&[LogChange::Append(block.clone())], true).unwrap();
         executor.execute(block).unwrap();
     }
-    let copy = copy_of(source.path());
-    (copy, block_0)
+    copy_of(source.path())
 }
 
 #[test]
 fn a_killed_node_that_lost_what_it_executed_is_sound() {
     for flushed in [false, true] {
-        let (copy, block_0) = killed(flushed);
-        let report = verify::run(copy.path(), &block_0, VerifyOptions::default(), &mut |_| {}).unwrap();
+        let copy = killed(flushed);
+        let report = verified(copy.path());
         assert_eq!(
             (report.not_executed(), report.height, report.executed),
             (TIP.get(), TIP, Height(0))
@@ -259,13 +243,9 @@ fn a_killed_node_that_lost_what_it_executed_is_sound() {
 
 #[test]
 fn a_record_of_execution_where_nothing_was_executed_is_named() {
-    let (copy, block_0) = killed(false);
-    let options = rocksdb::Options::default();
-    let families = rocksdb::DB::list_cf(&options, copy.path()).unwrap();
-    let db = rocksdb::DB::open_cf(&options, copy.path(), families).unwrap();
-    put_record(&db, Family::State, b"\x07defaultkey", b"\x01\x00\x00");
-    drop(db);
-    let report = verify::run(copy.path(), &block_0, VerifyOptions::default(), &mut |_| {}).unwrap();
+    let copy = killed(false);
+    put_record(&open_db(copy.path()), Family::State, b"\x07defaultkey", b"\x01\x00\x00");
+    let report = verified(copy.path());
     assert_eq!(report.findings[0].place, key("meta/executed"));
 }
 
@@ -301,14 +281,13 @@ fn a_store_in_use_is_refused_and_left_alone() {
     assert!(matches!(refused, Err(VerifyError::InUse { .. })), "{refused:?}");
     drop(child.stdin.take());
     assert!(child.wait().unwrap().success());
-    assert!(verify_at(copy.path(), VerifyOptions::default()).unwrap().ok());
+    assert!(verified(copy.path()).ok());
 }
 
 #[test]
 fn a_flipped_byte_in_the_write_ahead_log_is_named_by_the_first_block_that_it_hides() {
-    let (source, block_0) = killed(true);
-    let verify = |dir: &Path| verify::run(dir, &block_0, VerifyOptions::default(), &mut |_| {}).unwrap();
-    let report = verify(source.path());
+    let source = killed(true);
+    let report = verified(source.path());
     assert_eq!((report.findings, report.height), (vec![], TIP));
 
     let log = files(source.path(), ".log").remove(0);
@@ -317,7 +296,7 @@ fn a_flipped_byte_in_the_write_ahead_log_is_named_by_the_first_block_that_it_hid
     for part in 1..10 {
         let copy = copy_of(source.path());
         flip(&copy.path().join(log.file_name().unwrap()), length * part / 10);
-        let report = verify(copy.path());
+        let report = verified(copy.path());
         let first = &report.findings[0];
         assert_eq!(first.kind, "damaged_database");
         named.push(first.height().unwrap());
@@ -328,21 +307,16 @@ fn a_flipped_byte_in_the_write_ahead_log_is_named_by_the_first_block_that_it_hid
     // A log that ends in the midst of a record is what a loss of power leaves: nothing was acknowledged.
     let bytes = std::fs::read(&log).unwrap();
     std::fs::write(&log, &bytes[..length - 7]).unwrap();
-    let report = verify(source.path());
+    let report = verified(source.path());
     assert_eq!((report.findings, report.height), (vec![], TIP.previous().unwrap()));
 }
 
 #[test]
 fn damage_to_the_files_that_hold_the_rest_together_is_found() {
-    for suffix in ["CURRENT", "MANIFEST-"] {
+    for prefix in ["CURRENT", "MANIFEST-"] {
         let copy = copy_of(original().0.path());
-        let name = std::fs::read_dir(copy.path()).unwrap().map(|file| file.unwrap().path());
-        let path = name
-            .into_iter()
-            .find(|path| path.file_name().unwrap().to_str().unwrap().starts_with(suffix))
-            .unwrap();
-        flip(&path, 9);
-        let report = verify_at(copy.path(), VerifyOptions::default()).unwrap();
+        flip(&file_named(copy.path(), prefix), 9);
+        let report = verified(copy.path());
         assert_eq!(
             (report.findings[0].kind, &report.findings[0].place),
             ("damaged_database", &FindingLocation::Copy)
@@ -381,7 +355,7 @@ fn child_that_cuts_files() {
 
 #[test]
 fn no_file_that_is_cut_short_ends_the_process() {
-    let (killed, _) = killed(true);
+    let killed = killed(true);
     for source in [original().0.path(), killed.path()] {
         let child = Command::new(std::env::current_exe().unwrap())
             .args(["--ignored", "--exact", "copies::child_that_cuts_files", "--nocapture"])
@@ -402,7 +376,7 @@ fn a_store_without_its_current_file_is_damaged() {
     std::fs::rename(copy_of(original().0.path()).keep(), &data).unwrap();
     std::fs::remove_file(data.join("CURRENT")).unwrap();
     for place in [node.path(), &data] {
-        let report = verify_at(place, VerifyOptions::default()).unwrap();
+        let report = verified(place);
         let first = &report.findings[0];
         assert_eq!((first.kind, &first.place), ("damaged_database", &FindingLocation::Copy));
         assert!(first.detail.contains("there is no file CURRENT in "), "{first}");
@@ -410,26 +384,21 @@ fn a_store_without_its_current_file_is_damaged() {
     // All that is left of a node's data.
     let data = tempfile::tempdir().unwrap();
     std::fs::write(data.path().join("incarnation.toml"), "").unwrap();
-    let report = verify_at(data.path(), VerifyOptions::default()).unwrap();
+    let report = verified(data.path());
     assert_eq!(report.findings[0].kind, "damaged_database");
 }
 
 #[test]
 fn a_damaged_table_of_the_state_says_nothing_about_the_end_of_the_chain() {
-    let chain = |report: &verify::VerifyReport| {
-        report
-            .findings
-            .iter()
-            .all(|finding| finding.height() != Some(TIP.next()))
-    };
+    let is_about_the_end = |finding: &AuditFinding| finding.height() == Some(TIP.next());
     for table in files(original().0.path(), ".sst") {
         for keep in [0, 40, 400] {
             let copy = copy_of(original().0.path());
             let cut = copy.path().join(table.file_name().unwrap());
             std::fs::write(&cut, &std::fs::read(&table).unwrap()[..keep]).unwrap();
-            let report = verify_at(copy.path(), VerifyOptions::default()).unwrap();
+            let report = verified(copy.path());
             assert!(!report.ok());
-            assert!(chain(&report), "{:?}", report.findings);
+            assert!(!report.findings.iter().any(is_about_the_end), "{:?}", report.findings);
         }
     }
 }
@@ -457,7 +426,7 @@ fn a_pipe_a_device_or_an_endless_name_in_a_copy_is_named_instead_of_read() {
         let dir = copy.path().to_owned();
         let (tell, told) = std::sync::mpsc::channel();
         std::thread::spawn(move || {
-            let report = verify_at(&dir, VerifyOptions::default()).unwrap();
+            let report = verified(&dir);
             // The receiver may have timed out already.
             let _ = tell.send(report);
         });
@@ -492,13 +461,9 @@ fn files_that_may_not_be_read_are_no_damage() {
     let program = place.path().join("copies");
     std::fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
     let copy = copy_of(original().0.path());
-    let manifest = files(copy.path(), "")
-        .into_iter()
-        .find(|path| path.to_str().unwrap().contains("MANIFEST-"))
-        .unwrap();
     for (path, before) in [
         (files(copy.path(), ".sst").remove(0), 0o644),
-        (manifest, 0o644),
+        (file_named(copy.path(), "MANIFEST-"), 0o644),
         (copy.path().to_owned(), 0o755),
     ] {
         set_permissions(copy.path(), Permissions::from_mode(0o755)).unwrap();
@@ -549,17 +514,13 @@ proptest! {
     ) {
         let copy = copy_of(original().0.path());
         let tables = files(copy.path(), ".sst");
-        let path = at_index(&table, &tables);
+        let path = table.get(&tables);
         let length = usize::try_from(std::fs::metadata(path).unwrap().len()).unwrap();
         flip(path, at.index(length));
         if let Ok(report) = verify_at(copy.path(), VerifyOptions::default()) && report.ok() {
             prop_assert_eq!(report.tip, hash_at(TIP));
         }
     }
-}
-
-fn at_index<'a, T>(index: &Index, items: &'a [T]) -> &'a T {
-    &items[index.index(items.len())]
 }
 
 #[test]

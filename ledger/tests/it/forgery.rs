@@ -2,10 +2,10 @@
 //! store it. Both the verifier and the independent Python verifier must find the first invalid block from the genesis
 //! alone.
 
-use std::path::Path;
-
+use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Incarnation, NetworkId, Slot, Term};
 use quipu_crypto::key::SecretKey;
+use quipu_crypto::signature::Signature;
 use quipu_ledger::block::{Block, BlockKind, Body, Header, Items};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{Membership, MembershipRecord, SignedRequest};
@@ -13,18 +13,13 @@ use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, RecoverySummar
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::store::schema::{Family, height_key, meta};
 use quipu_ledger::store::{LogChange, Store};
-use quipu_ledger::verify::{self, FindingLocation, VerifyOptions, VerifyReport};
+use quipu_ledger::verify::{FindingLocation, VerifyReport};
 use tempfile::TempDir;
 
 use crate::chain::with_newcomer;
-use crate::fixture::raw::{delete_record, open_db, put_record};
+use crate::fixture::raw::{delete_record, open_db, put_record, verify_export, verify_store};
 use crate::fixture::*;
 use crate::python;
-
-/// The outsider's keys: as many as the network has, none of them in it.
-fn stolen(number: u32) -> SecretKey {
-    key(50 + u8::try_from(number).unwrap())
-}
 
 /// A chain that somebody writes.
 #[derive(Clone)]
@@ -42,8 +37,7 @@ impl Chain {
             blocks: vec![genesis],
             tip,
         };
-        let opening = opening(&chain.tip, Term(1), 0, &[0, 1]);
-        chain.write(opening);
+        chain.write(opening(&chain.tip, Term(1), 0, &[0, 1]));
         chain
     }
 
@@ -63,12 +57,15 @@ impl Chain {
         rules::seal(header, body, key).unwrap()
     }
 
+    /// Appends a block with this content, which the first leader seals.
+    fn lead(&mut self, body: Body) {
+        self.write(self.sealed_by(&node_key(0), body));
+    }
+
     /// Asks for another membership; `administrators` approve, each for an organisation.
     fn request(&self, membership: Membership, administrators: &[SecretKey]) -> SignedRequest {
         let request = change_request(&self.tip, self.tip.header().time.plus(60_000), membership);
-        let hash = request.hash();
-        let approve = |(number, key): (usize, &SecretKey)| (format!("org-{number}"), key.sign(&hash));
-        let approvals = administrators.iter().enumerate().map(approve).collect();
+        let approvals = approvals(&request.hash(), administrators);
         SignedRequest { request, approvals }
     }
 
@@ -91,6 +88,11 @@ impl Chain {
             request: request.request.hash(),
             certificate,
         })
+    }
+
+    /// The same, with a certificate of the last block by `signers`.
+    fn end_by(&self, signers: &Signers) -> Body {
+        self.end(certificate(self.tip.header(), Term(1), signers))
     }
 
     /// Asks to go on from here with this survivor alone; `administrators` approve, each for an organisation.
@@ -133,17 +135,7 @@ impl Chain {
     }
 
     fn verified(&self) -> VerifyReport {
-        self.verified_at(self.stored().path())
-    }
-
-    /// The same, without a store: none takes a block that does not name the last one.
-    fn verified_as_export(&self) -> VerifyReport {
-        let bytes = export(&self.blocks);
-        quipu_ledger::transfer::verify((&bytes[..], 0), &self.blocks[0], VerifyOptions::default(), &mut |_| {}).unwrap()
-    }
-
-    fn verified_at(&self, data: &Path) -> VerifyReport {
-        verify::run(data, &self.blocks[0], VerifyOptions::default(), &mut |_| {}).unwrap()
+        verify_store(self.stored().path(), &self.blocks[0])
     }
 
     fn stored(&self) -> TempDir {
@@ -165,43 +157,34 @@ impl Chain {
         }
         put_record(&database, Family::Meta, meta::PRUNED, height_key(below));
         drop(database);
-        self.verified_at(dir.path())
+        verify_store(dir.path(), &self.blocks[0])
     }
+}
+
+/// The approvals of `administrators`, each in the name of an organisation.
+fn approvals(request: &Hash, administrators: &[SecretKey]) -> Vec<(String, Signature)> {
+    let approve = |(number, key): (usize, &SecretKey)| (format!("org-{number}"), key.sign(request));
+    administrators.iter().enumerate().map(approve).collect()
 }
 
 fn approved(request: RecoveryRequest, administrators: &[SecretKey]) -> SignedRecovery {
-    let hash = request.hash();
-    let approve = |(number, key): (usize, &SecretKey)| (format!("org-{number}"), key.sign(&hash));
-    let approvals = administrators.iter().enumerate().map(approve).collect();
+    let approvals = approvals(&request.hash(), administrators);
     SignedRecovery { request, approvals }
-}
-
-/// The founders' nodes, but in the outsider's hands.
-fn taken_over() -> Membership {
-    let mut membership = membership(3);
-    for (node, number) in membership.nodes.iter_mut().zip(0..) {
-        node.key = stolen(number).public();
-    }
-    membership
-}
-
-/// All three leave, and three others come.
-fn replaced() -> Membership {
-    let mut membership = membership(3);
-    membership.nodes = [3, 4, 5].map(|slot| node(slot, &node_key(slot))).to_vec();
-    membership.next_slot = Slot(6);
-    membership
 }
 
 fn administrators() -> Vec<SecretKey> {
     vec![administrator_key(0), administrator_key(1)]
 }
 
+/// A majority of the founders, and of the nodes after node 3 has replaced node 2.
+fn both_majorities() -> Signers {
+    vec![(0, false, node_key(0)), (2, true, node_key(2)), (3, false, node_key(3))]
+}
+
 /// An honest chain up to a change that has begun.
 fn changing(asked: Membership) -> Chain {
     let mut chain = Chain::honest();
-    let joint = chain.joint(chain.request(asked, &administrators()));
-    chain.write(chain.sealed_by(&node_key(0), joint));
+    chain.lead(chain.joint(chain.request(asked, &administrators())));
     chain
 }
 
@@ -209,11 +192,7 @@ fn changing(asked: Membership) -> Chain {
 fn an_honest_change_is_sound() {
     let mut chain = changing(with_newcomer(3));
     assert_eq!(chain.found(), None);
-    let header: Header = chain.tip.header().clone();
-    let signers = [(0, false, node_key(0)), (2, true, node_key(2)), (3, false, node_key(3))];
-    let end = chain.end(certificate(&header, Term(1), &signers));
-    let block = chain.sealed_by(&node_key(0), end);
-    chain.write(block);
+    chain.lead(chain.end_by(&both_majorities()));
     assert_eq!(chain.found(), None);
 }
 
@@ -221,55 +200,43 @@ fn an_honest_change_is_sound() {
 fn an_outsider_with_keys_of_his_own_elects_seals_and_approves_in_vain() {
     // He elects himself.
     let mut chain = Chain::honest();
-    let votes = [0, 1, 2].map(|slot| vote(&chain.tip, Term(2), Slot(0), Slot(slot), &stolen(slot)));
+    let votes = [0, 1, 2].map(|slot| vote(&chain.tip, Term(2), Slot(0), Slot(slot), &outsider_key(slot)));
     let body = votes_of(votes.to_vec());
     let time = chain.tip.header().time.plus(1000);
     let header = chain
         .tip
         .next(Term(2), time, Slot(0), chain.tip.header().executed, &body);
-    chain.write(rules::seal(header, body, &stolen(0)).unwrap());
+    chain.write(rules::seal(header, body, &outsider_key(0)).unwrap());
     let (height, kind) = chain.found().unwrap();
     assert_eq!(height, Height(2));
     assert!(["wrong_votes", "wrong_signature"].contains(&kind), "{kind}");
 
     // He writes Joint and Final in the leader's name: both are as they should be, but for the keys.
-    let own: Vec<SecretKey> = (0..2).map(|number| stolen(10 + number)).collect();
+    let own: Vec<SecretKey> = (0..2).map(|number| outsider_key(10 + number)).collect();
     let take_over = |sealer: &SecretKey| {
         let mut chain = Chain::honest();
         let joint = chain.joint(chain.request(taken_over(), &own));
-        let block = chain.sealed_by(sealer, joint);
-        chain.write(block);
+        chain.write(chain.sealed_by(sealer, joint));
         let signers: Vec<_> = (0..3)
-            .flat_map(|slot| [(slot, false, stolen(slot)), (slot, true, stolen(slot))])
+            .flat_map(|slot| [(slot, false, outsider_key(slot)), (slot, true, outsider_key(slot))])
             .collect();
-        let header = chain.tip.header().clone();
-        let end = chain.end(certificate(&header, Term(1), &signers));
-        let block = chain.sealed_by(sealer, end);
-        chain.write(block);
-        chain.found()
+        chain.found_with(chain.sealed_by(sealer, chain.end_by(&signers)))
     };
     let never_agreed = Some((Height(2), "wrong_change"));
-    assert_eq!(take_over(&stolen(0)), never_agreed);
+    assert_eq!(take_over(&outsider_key(0)), never_agreed);
     // Not even the leader's own key helps him.
     assert_eq!(take_over(&node_key(0)), never_agreed);
 
     // A request that the administrators did sign he cannot carry out.
-    let mut chain = Chain::honest();
+    let chain = Chain::honest();
     let joint = chain.joint(chain.request(with_newcomer(3), &administrators()));
-    let block = chain.sealed_by(&stolen(0), joint);
-    chain.write(block);
-    assert_eq!(chain.found(), Some((Height(2), "wrong_signature")));
+    let block = chain.sealed_by(&outsider_key(0), joint);
+    assert_eq!(chain.found_with(block), Some((Height(2), "wrong_signature")));
 }
 
 #[test]
 fn a_leader_changes_nothing_without_a_request_of_the_present() {
-    let begin = |request: SignedRequest, chain: &Chain| {
-        let mut chain = chain.clone();
-        let joint = chain.joint(request);
-        let block = chain.sealed_by(&node_key(0), joint);
-        chain.write(block);
-        chain.found()
-    };
+    let begin = |request, chain: &Chain| chain.found_with(chain.sealed_by(&node_key(0), chain.joint(request)));
     let honest = Chain::honest();
     assert_eq!(
         begin(honest.request(with_newcomer(3), &administrators()), &honest),
@@ -287,25 +254,17 @@ fn a_leader_changes_nothing_without_a_request_of_the_present() {
     let request = honest.request(with_newcomer(3), &administrators());
     let mut late = honest.clone();
     for _ in 0..61 {
-        let block = late.sealed_by(&node_key(0), transactions_of(Vec::new()));
-        late.write(block);
+        late.lead(transactions_of(Vec::new()));
     }
     assert_eq!(begin(request.clone(), &late), Some((Height(63), "wrong_change")));
 
     // It was carried out once, and another one since.
     let mut done = changing(with_newcomer(3));
-    let header = done.tip.header().clone();
-    let signers = [(0, false, node_key(0)), (2, true, node_key(2)), (3, false, node_key(3))];
-    let end = done.end(certificate(&header, Term(1), &signers));
-    done.write(done.sealed_by(&node_key(0), end));
+    done.lead(done.end_by(&both_majorities()));
     let mut two = with_newcomer(3);
     two.nodes.pop();
-    let joint = done.joint(done.request(two, &administrators()));
-    done.write(done.sealed_by(&node_key(0), joint));
-    let header = done.tip.header().clone();
-    let signers = [(0, false, node_key(0)), (1, false, node_key(1))];
-    let end = done.end(certificate(&header, Term(1), &signers));
-    done.write(done.sealed_by(&node_key(0), end));
+    done.lead(done.joint(done.request(two, &administrators())));
+    done.lead(done.end_by(&by(&[0, 1])));
     assert_eq!(done.found(), None);
     assert_eq!(begin(request, &done), Some((Height(6), "wrong_change")));
 }
@@ -314,14 +273,8 @@ fn a_leader_changes_nothing_without_a_request_of_the_present() {
 fn a_change_ends_under_no_certificate_but_one_of_both_majorities_in_one_view() {
     let chain = changing(with_newcomer(3));
     let header: Header = chain.tip.header().clone();
-    let end = |certificate: Certificate| {
-        let mut chain = chain.clone();
-        let end = chain.end(certificate);
-        let block = chain.sealed_by(&node_key(0), end);
-        chain.write(block);
-        chain.found()
-    };
-    let signers = [(0, false, node_key(0)), (2, true, node_key(2)), (3, false, node_key(3))];
+    let end = |certificate| chain.found_with(chain.sealed_by(&node_key(0), chain.end(certificate)));
+    let signers = both_majorities();
     assert_eq!(end(certificate(&header, Term(1), &signers)), None);
     let refused = Some((Height(3), "wrong_certificate"));
 
@@ -330,19 +283,19 @@ fn a_change_ends_under_no_certificate_but_one_of_both_majorities_in_one_view() {
     assembled.signatures[1] = certificate(&header, Term(2), &signers).signatures[1];
     assert_eq!(end(assembled), refused);
     // A majority of those who come, and none of the former voters.
-    let incoming = [(0, false, node_key(0)), (3, false, node_key(3))];
-    assert_eq!(end(certificate(&header, Term(1), &incoming)), refused);
+    assert_eq!(end(certificate(&header, Term(1), &by(&[0, 3]))), refused);
     // The outsider's own.
-    let own = [(0, false, stolen(0)), (2, true, stolen(2)), (3, false, stolen(3))];
+    let own = [
+        (0, false, outsider_key(0)),
+        (2, true, outsider_key(2)),
+        (3, false, outsider_key(3)),
+    ];
     assert_eq!(end(certificate(&header, Term(1), &own)), refused);
 
     // Four of all six, where everybody is replaced: one of the former voters is none of their majorities.
-    let mut chain = changing(replaced());
-    let header = chain.tip.header().clone();
-    let mut union = vec![(0, true, node_key(0))];
-    union.extend([3, 4, 5].map(|slot| (slot, false, node_key(slot))));
-    let end = chain.end(certificate(&header, Term(1), &union));
-    chain.write(chain.sealed_by(&node_key(0), end));
+    let mut chain = changing(with_nodes(&[3, 4, 5]));
+    let union = [vec![(0, true, node_key(0))], by(&[3, 4, 5])].concat();
+    chain.lead(chain.end_by(&union));
     assert_eq!(chain.found(), refused);
 }
 
@@ -351,9 +304,8 @@ fn a_change_ends_under_no_certificate_but_one_of_both_majorities_in_one_view() {
 fn no_voter_alone_writes_a_history_by_leaving_out_the_bodies_that_would_betray_it() {
     let mut chain = Chain::honest();
     let mut certified = transactions_of(Vec::new());
-    let signers = [(0, false, node_key(0)), (1, false, node_key(1))];
-    certified.certificate = Some(certificate(chain.tip.header(), Term(1), &signers));
-    chain.write(chain.sealed_by(&node_key(0), certified));
+    certified.certificate = Some(certificate(chain.tip.header(), Term(1), &by(&[0, 1])));
+    chain.lead(certified);
     assert_eq!(chain.pruned(Height(2)).findings, [], "what is certified may be pruned");
 
     chain.write(opening(&chain.tip, Term(2), 2, &[2]));
@@ -402,7 +354,7 @@ fn a_recovery_needs_the_organisations_approval_and_must_match_it() {
     // No approvals, too few, or an outsider's in the organisations' names.
     assert_eq!(found(chain.lost(2, &[])), refused);
     assert_eq!(found(chain.lost(2, &administrators()[..1])), refused);
-    assert_eq!(found(chain.lost(2, &[stolen(10), stolen(11)])), refused);
+    assert_eq!(found(chain.lost(2, &[outsider_key(10), outsider_key(11)])), refused);
     // What they signed was changed since: another survivor, one who is kept, a later end.
     let changed = |change: fn(&mut RecoveryRequest)| {
         let mut request = good.clone();
@@ -442,7 +394,7 @@ fn a_recovery_needs_the_organisations_approval_and_must_match_it() {
 
     // It served on one block, and serves on no other: not on the next, not after itself.
     let mut later = chain.clone();
-    later.write(later.sealed_by(&node_key(0), transactions_of(Vec::new())));
+    later.lead(transactions_of(Vec::new()));
     let again = later.recovery(good.clone(), 2, &node_key(2));
     assert_eq!(later.found_with(again), Some((Height(3), "wrong_recovery")));
     let mut done = chain.clone();
@@ -455,10 +407,8 @@ fn a_recovery_needs_the_organisations_approval_and_must_match_it() {
 #[test]
 fn a_request_for_a_change_recovers_nothing_and_one_for_a_recovery_changes_nothing() {
     let chain = Chain::honest();
-    let (change, lost) = (
-        chain.request(with_newcomer(3), &administrators()),
-        chain.lost(2, &administrators()),
-    );
+    let change = chain.request(with_newcomer(3), &administrators());
+    let lost = chain.lost(2, &administrators());
     let recovery = SignedRecovery {
         approvals: change.approvals.clone(),
         ..lost.clone()
@@ -478,12 +428,12 @@ fn a_recovery_elects_no_leader_takes_no_vote_from_others_and_its_term_is_out_of_
     let chain = Chain::honest();
     let good = chain.recovery(chain.lost(2, &administrators()), 2, &node_key(2));
     // In a term that those who were left behind will come to.
-    let parent = chain.tip.header();
-    let near = parent.term.plus(RECOVERY_TERM_JUMP - 1);
-    let header = chain
-        .tip
-        .next(near, good.header().time, Slot(2), parent.executed, good.body());
-    let block = rules::seal(header, good.body().clone(), &node_key(2)).unwrap();
+    let (tip, time) = (&chain.tip, good.header().time);
+    let by_survivor = |term, body| {
+        let header = tip.next(term, time, Slot(2), tip.header().executed, &body);
+        rules::seal(header, body, &node_key(2)).unwrap()
+    };
+    let block = by_survivor(tip.header().term.plus(RECOVERY_TERM_JUMP - 1), good.body().clone());
     assert_eq!(chain.found_with(block), Some((Height(2), "wrong_recovery")));
     // More than the survivor has a vote.
     let (_, request) = good.recovery().unwrap();
@@ -492,10 +442,7 @@ fn a_recovery_elects_no_leader_takes_no_vote_from_others_and_its_term_is_out_of_
         request: request.clone(),
     });
     let term = good.header().term;
-    let header = chain
-        .tip
-        .next(term, good.header().time, Slot(2), parent.executed, &body);
-    let block = rules::seal(header, body, &node_key(2)).unwrap();
+    let block = by_survivor(term, body);
     assert_eq!(chain.found_with(block), Some((Height(2), "wrong_recovery")));
 
     let mut recovered = chain;
@@ -529,16 +476,15 @@ type Change<'a> = &'a dyn Fn(&mut Header);
 #[test]
 fn a_leader_that_breaks_one_rule_in_a_header_is_found() {
     let mut chain = Chain::honest();
-    chain.write(chain.sealed_by(&node_key(0), transactions_of(Vec::new())));
+    chain.lead(transactions_of(Vec::new()));
     let found = |change: &dyn Fn(&mut Header)| {
-        let mut header = chain
-            .sealed_by(&node_key(0), transactions_of(Vec::new()))
-            .header()
-            .clone();
+        let mut header = next(&chain.tip, transactions_of(Vec::new())).header().clone();
         change(&mut header);
         let mut forged = chain.clone();
         forged.write(rules::seal(header, transactions_of(Vec::new()), &node_key(0)).unwrap());
-        forged.first_of(&forged.verified_as_export()).map(|(_, kind)| kind)
+        // As an export, because no store takes a block that does not name the last one.
+        let report = verify_export(&export(&forged.blocks), &forged.blocks[0]).unwrap();
+        forged.first_of(&report).map(|(_, kind)| kind)
     };
     assert_eq!(found(&|_| {}), None);
     let elsewhere = chain.blocks[0].hash();

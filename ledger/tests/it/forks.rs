@@ -73,11 +73,7 @@ impl BlockSource for Held {
             return Ok(None);
         };
         let certified = self.certified.iter().find(|(certified, _)| *certified == height);
-        let certificate = certified.map(|(_, signers)| {
-            let signer = |slot: &u32| (*slot, false, node_key(*slot));
-            let signers: Vec<_> = signers.iter().map(signer).collect();
-            certificate(block.header(), block.header().term, &signers)
-        });
+        let certificate = certified.map(|(_, slots)| certificate(block.header(), block.header().term, &by(slots)));
         Ok(Some(RawBlock {
             header: block.header_bytes().to_vec(),
             signature: block.signature().copied(),
@@ -130,12 +126,8 @@ fn one_chain_may_be_the_beginning_of_the_other() {
 
 #[test]
 fn a_chain_of_another_network_is_no_second_history_of_this_one() {
-    let mut others = membership(3);
-    for (node, number) in others.nodes.iter_mut().zip(50..) {
-        node.key = key(number).public();
-    }
     let ours = Held::new().opened(1, 0, &[0, 1]);
-    let (report, fork) = ours.against(&Held::of(genesis(3, others)));
+    let (report, fork) = ours.against(&Held::of(genesis(3, taken_over())));
     assert_eq!(report.findings[0].kind, "other_network");
     let mut sound = report.clone();
     sound.committed = Height(1);
@@ -229,10 +221,7 @@ fn copies_on_disk_are_compared_and_say_what_is_final() {
     let (ours, theirs) = (OpenedCopy::open(original().0.path()), OpenedCopy::open(dir.path()));
     let (ours, theirs) = (ours.unwrap().unwrap(), theirs.unwrap().unwrap());
     let options = at_level(Level::Headers);
-    let (mut one, mut other) = (
-        ours.blocks(Level::Headers).unwrap(),
-        theirs.blocks(Level::Headers).unwrap(),
-    );
+    let [mut one, mut other] = [&ours, &theirs].map(|copy| copy.blocks(Level::Headers).unwrap());
     let genesis = &original().1.genesis;
     let (report, longer) = verify::compare(&mut one, &mut other, genesis, options, &mut |_| {}).unwrap();
     assert_eq!(report.findings, vec![]);

@@ -11,7 +11,7 @@ use quipu_ledger::state::StateEntry;
 use quipu_ledger::store::Page;
 
 use crate::chain::Chain;
-use crate::fixture::{delete, next, put, transactions_of};
+use crate::fixture::{delete, put};
 
 type State = BTreeMap<(Namespace, Vec<u8>), Vec<u8>>;
 
@@ -19,7 +19,7 @@ type State = BTreeMap<(Namespace, Vec<u8>), Vec<u8>>;
 fn execute(chain: &mut Chain, transactions: Vec<Vec<Operation>>) -> Height {
     let signed = transactions.into_iter().map(|operations| chain.transaction(operations));
     let signed = signed.collect();
-    chain.write(&next(&chain.tip, transactions_of(signed)));
+    chain.append(signed);
     chain.tip.id().height
 }
 

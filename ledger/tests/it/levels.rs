@@ -15,7 +15,7 @@ use quipu_ledger::verify::{self, FindingLocation, Level, VerifyError, VerifyOpti
 use tempfile::TempDir;
 
 use crate::fixture::filled::{CERTIFIED, Filled, SECOND_OPENING, TIP, fill_to};
-use crate::fixture::raw::{Raw, at_level, original, verify_at};
+use crate::fixture::raw::{Raw, at_level, flip_first, original, verify_at};
 use crate::fixture::*;
 
 const LEVELS: [Level; 3] = [Level::Headers, Level::Bodies, Level::Replay];
@@ -122,12 +122,16 @@ fn long() -> &'static (TempDir, Filled) {
     })
 }
 
-fn verify_long(dir: &Path, level: Level, scratch: Option<&Path>) -> Result<VerifyReport, VerifyError> {
-    let options = VerifyOptions {
+/// Options that keep the progress of a verification in `scratch`.
+fn resuming(level: Level, scratch: Option<&Path>) -> VerifyOptions {
+    VerifyOptions {
         scratch: scratch.map(Path::to_owned),
         ..at_level(level)
-    };
-    verify::run(dir, &genesis(1, membership(3)), options, &mut |_| {})
+    }
+}
+
+fn verify_long(dir: &Path, level: Level, scratch: Option<&Path>) -> Result<VerifyReport, VerifyError> {
+    verify::run(dir, &genesis(1, membership(3)), resuming(level, scratch), &mut |_| {})
 }
 
 /// Verifies what the environment names, and tells how far it is.
@@ -136,10 +140,7 @@ fn verify_long(dir: &Path, level: Level, scratch: Option<&Path>) -> Result<Verif
 fn child_that_verifies() {
     let var = |name| PathBuf::from(std::env::var_os(name).unwrap());
     let level = LEVELS[std::env::var("QUIPU_LEVEL").unwrap().parse::<usize>().unwrap()];
-    let options = VerifyOptions {
-        scratch: Some(var("QUIPU_SCRATCH")),
-        ..at_level(level)
-    };
+    let options = resuming(level, Some(&var("QUIPU_SCRATCH")));
     let _ = verify::run(
         &var("QUIPU_COPY"),
         &genesis(1, membership(3)),
@@ -205,13 +206,7 @@ fn a_killed_verification_goes_on_from_where_it_stood() {
 fn saved_progress_of_another_chain_is_ignored() {
     for (number, level) in LEVELS.into_iter().enumerate().skip(1) {
         let scratch = interrupted(number, 300);
-        let refused = verify_at(
-            original().0.path(),
-            VerifyOptions {
-                scratch: Some(scratch.path().to_owned()),
-                ..at_level(level)
-            },
-        );
+        let refused = verify_at(original().0.path(), resuming(level, Some(scratch.path())));
         // A chain with the same beginning, which ends before what was checked.
         let is_other = matches!(refused, Err(VerifyError::OtherScratch { .. }));
         // The replay was beyond what that copy has executed, so it began anew.
@@ -240,10 +235,7 @@ fn saved_progress_of_another_chain_is_ignored() {
 fn a_proposer_s_signature_that_was_changed_since_is_found_by_a_verification_that_goes_on() {
     for level in [Level::Bodies, Level::Replay] {
         let (raw, scratch) = (Raw::new(), closed_directory());
-        let options = || VerifyOptions {
-            scratch: Some(scratch.path().to_owned()),
-            ..at_level(level)
-        };
+        let options = || resuming(level, Some(scratch.path()));
         assert!(verify_at(original().0.path(), options()).unwrap().ok());
         forge_signature(&raw, Height(17));
         let report = raw.verify_with(options()).unwrap();
@@ -274,19 +266,7 @@ fn a_replay_whose_state_was_changed_is_not_taken_up() {
             .unwrap()
             .ok()
     );
-    let replay = scratch.path().join("replay");
-    let options = rocksdb::Options::default();
-    let families = rocksdb::DB::list_cf(&options, &replay).unwrap();
-    let db = rocksdb::DB::open_cf(&options, &replay, families).unwrap();
-    let state = db.cf_handle(Family::State.name()).unwrap();
-    let (key, mut value) = db
-        .iterator_cf(state, rocksdb::IteratorMode::Start)
-        .next()
-        .unwrap()
-        .unwrap();
-    *value.last_mut().unwrap() ^= 1;
-    db.put_cf(state, key, value).unwrap();
-    drop(db);
+    flip_first(&scratch.path().join("replay"), Family::State, |_| true);
     let report = verify_long(long().0.path(), Level::Replay, Some(scratch.path())).unwrap();
     assert_eq!((report.resumed, report.ok()), (Height(0), true));
 }

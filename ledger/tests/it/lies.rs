@@ -49,7 +49,7 @@ pub fn stored(chain: &Chain, view: u64, height: u64, block: u8, key: &SecretKey)
 /// Returns a wrong execution result that a leader signed, after a majority has certified the correct one.
 pub fn false_result(chain: &mut Chain) -> Misbehaviour {
     let transaction = chain.transaction(vec![put("default", "greeting", "hello")]);
-    chain.write(&next(&chain.tip, transactions_of(vec![transaction])));
+    chain.append(vec![transaction]);
     let truth = chain.executed();
     let wrong = ExecutionCommitment {
         state_digest: Hash::from_bytes([66; 32]),

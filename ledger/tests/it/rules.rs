@@ -17,10 +17,15 @@ use quipu_ledger::vote::SignatureEntry;
 
 use crate::fixture::*;
 
+/// The chain of `genesis` after node 0 has opened `term` with the votes of `voters`.
+fn opened_on(genesis: &Block, term: Term, voters: &[u32]) -> ChainTip {
+    let tip = ChainTip::genesis(genesis).unwrap();
+    tip.check(&opening(&tip, term, 0, voters)).unwrap()
+}
+
 /// A chain of three nodes with block 0 and node 0's opening block.
 fn opened() -> ChainTip {
-    let tip = ChainTip::genesis(&genesis(1, membership(3))).unwrap();
-    tip.check(&opening(&tip, Term(1), 0, &[0, 2])).unwrap()
+    opened_on(&genesis(1, membership(3)), Term(1), &[0, 2])
 }
 
 fn put_one(tip: &ChainTip, number: u64) -> SignedTransaction {
@@ -36,6 +41,14 @@ fn refused(tip: &ChainTip, body: Body, change: impl FnOnce(&mut Header)) -> &'st
     let signer = node_key(header.proposer.get());
     let block = rules::seal(header, body, &signer).unwrap();
     tip.check(&block).unwrap_err().code()
+}
+
+/// Checks the block with which `candidate` opens term 2 on `tip` with these votes.
+fn elect(tip: &ChainTip, candidate: u32, votes: Vec<SignatureEntry>) -> Result<(), BlockValidationError> {
+    let (body, parent) = (votes_of(votes), tip.header());
+    let header = tip.next(Term(2), parent.time, Slot(candidate), parent.executed, &body);
+    let block = rules::seal(header, body, &node_key(candidate)).unwrap();
+    tip.check(&block).map(|_| ())
 }
 
 #[test]
@@ -55,8 +68,7 @@ fn a_chain_of_two_terms_is_accepted() {
 #[test]
 fn a_chain_keeps_the_format_of_its_genesis() {
     for (format, other) in [(1, 2), (2, 1)] {
-        let tip = ChainTip::genesis(&genesis_in(format, 1, membership(3))).unwrap();
-        let tip = tip.check(&opening(&tip, Term(1), 0, &[0, 2])).unwrap();
+        let tip = opened_on(&genesis_in(format, 1, membership(3)), Term(1), &[0, 2]);
         assert_eq!(tip.header().version, format);
         let code = refused(&tip, transactions_of(Vec::new()), |header| header.version = other);
         assert_eq!(code, "wrong_version");
@@ -143,39 +155,24 @@ fn a_term_begins_with_an_opening_block_only() {
 #[test]
 fn votes_elect_only_as_a_sorted_majority_over_the_parent() {
     let tip = opened();
-    let check = |votes: Vec<SignatureEntry>| {
-        let body = votes_of(votes);
-        let header = tip.next(Term(2), tip.header().time, Slot(1), tip.header().executed, &body);
-        tip.check(&rules::seal(header, body, &node_key(1)).unwrap()).map(|_| ())
-    };
+    let check = |votes| elect(&tip, 1, votes);
     let by = |voter: u32| vote(&tip, Term(2), Slot(1), Slot(voter), &node_key(voter));
     check(vec![by(0), by(1)]).unwrap();
     check(vec![by(0), by(1), by(2)]).unwrap();
     assert_eq!(check(vec![by(0), by(2)]), Err(BlockValidationError::NoOwnVote(Slot(1))));
-    assert_eq!(
-        check(vec![by(1)]),
-        Err(BlockValidationError::Votes(QuorumError::NoMajority { have: 1, of: 3 }))
-    );
-    assert_eq!(
-        check(vec![by(1), by(0)]),
-        Err(BlockValidationError::Votes(QuorumError::Unsorted(Slot(0))))
-    );
-    assert_eq!(
-        check(vec![by(1), by(1)]),
-        Err(BlockValidationError::Votes(QuorumError::Unsorted(Slot(1))))
-    );
-    assert_eq!(
-        check(vec![by(1), by(7)]),
-        Err(BlockValidationError::Votes(QuorumError::NotAVoter(Slot(7))))
-    );
     let marked = SignatureEntry {
         outgoing: true,
         ..by(2)
     };
-    assert_eq!(
-        check(vec![by(1), marked]),
-        Err(BlockValidationError::Votes(QuorumError::NotAVoter(Slot(2))))
-    );
+    for (votes, error) in [
+        (vec![by(1)], QuorumError::NoMajority { have: 1, of: 3 }),
+        (vec![by(1), by(0)], QuorumError::Unsorted(Slot(0))),
+        (vec![by(1), by(1)], QuorumError::Unsorted(Slot(1))),
+        (vec![by(1), by(7)], QuorumError::NotAVoter(Slot(7))),
+        (vec![by(1), marked], QuorumError::NotAVoter(Slot(2))),
+    ] {
+        assert_eq!(check(votes), Err(BlockValidationError::Votes(error)));
+    }
     // A vote for another candidate, another term or another block is invalid, even in addition to a majority.
     let before = ChainTip::genesis(&genesis(1, membership(3))).unwrap();
     for stray in [
@@ -220,13 +217,13 @@ fn a_block_is_signed_by_its_proposer() {
 #[test]
 fn block_0_has_its_own_rules() {
     let good = genesis(1, membership(3));
-    let check = |expected: &str, change: &dyn Fn(&mut Header)| {
+    let check = |expected: &'static str, change: &dyn Fn(&mut Header)| {
         let mut header = good.header().clone();
         change(&mut header);
         let block = Block::new(header, None, good.body().clone()).unwrap();
         assert_eq!(
             ChainTip::genesis(&block).unwrap_err(),
-            BlockValidationError::WrongGenesis(Box::leak(expected.into()))
+            BlockValidationError::WrongGenesis(expected)
         );
     };
     check("height", &|h| h.height = Height(1));
@@ -329,21 +326,13 @@ fn a_bad_transaction_is_named_by_its_place() {
 }
 
 /// A request to replace node 2 by node 3, node 1's key by another one, with two approvals.
-fn request(tip: &ChainTip, in_force: &Block) -> SignedRequest {
-    let mut membership = in_force_membership(in_force);
+fn request(tip: &ChainTip) -> SignedRequest {
+    let mut membership = Membership::clone(tip.membership());
     membership.nodes[2] = node(3, &node_key(3));
     membership.nodes[1].key = key(77).public();
     membership.next_slot = Slot(4);
     membership.parameters.approvals = 1;
-    let request = ChangeRequest {
-        network: tip.network(),
-        nonce: [5; 16],
-        expires_at: tip.header().time.plus(60_000),
-        expected_height: in_force.header().height,
-        expected_hash: in_force.hash(),
-        membership,
-    };
-    approve(request)
+    approve(change_request(tip, tip.header().time.plus(60_000), membership))
 }
 
 fn approve(request: ChangeRequest) -> SignedRequest {
@@ -355,10 +344,6 @@ fn approve(request: ChangeRequest) -> SignedRequest {
     }
 }
 
-fn in_force_membership(block: &Block) -> Membership {
-    ChainTip::genesis(block).unwrap().membership().as_ref().clone()
-}
-
 fn joint_of(request: SignedRequest, before: &Membership) -> MembershipRecord {
     let membership = before.joined_with(&request.request.membership);
     MembershipRecord::Joint { membership, request }
@@ -366,23 +351,16 @@ fn joint_of(request: SignedRequest, before: &Membership) -> MembershipRecord {
 
 #[test]
 fn a_change_goes_through_joint_and_final() {
-    let block_0 = genesis(1, membership(3));
-    let before = in_force_membership(&block_0);
+    let before = membership(3);
     let tip = opened();
-    let request = request(&tip, &block_0);
+    let request = request(&tip);
     let joint_block = next(&tip, membership_of(joint_of(request.clone(), &before)));
     let joint = tip.check(&joint_block).unwrap();
     assert_eq!(joint.membership_height(), Height(2));
 
     // An election while joint needs both majorities; slot 1 has two keys, slot 0 one that counts twice.
     let new_key = key(77);
-    let elect = |votes: Vec<SignatureEntry>| {
-        let body = votes_of(votes);
-        let header = joint.next(Term(2), joint.header().time, Slot(0), joint.header().executed, &body);
-        joint
-            .check(&rules::seal(header, body, &node_key(0)).unwrap())
-            .map(|_| ())
-    };
+    let elect = |votes| elect(&joint, 0, votes);
     let by = |slot: u32, key: &SecretKey, outgoing| SignatureEntry {
         outgoing,
         ..vote(&joint, Term(2), Slot(0), Slot(slot), key)
@@ -444,20 +422,17 @@ fn a_change_goes_through_joint_and_final() {
 fn without_certificates_the_membership_never_changes() {
     let mut fixed = membership(3);
     fixed.parameters.certificates = false;
-    let block_0 = genesis(1, fixed);
-    let tip = ChainTip::genesis(&block_0).unwrap();
-    let tip = tip.check(&opening(&tip, Term(1), 0, &[0, 2])).unwrap();
-    let change = joint_of(request(&tip, &block_0), &in_force_membership(&block_0));
+    let tip = opened_on(&genesis(1, fixed), Term(1), &[0, 2]);
+    let change = joint_of(request(&tip), tip.membership());
     let fault = tip.check(&next(&tip, membership_of(change))).unwrap_err();
     assert!(fault.to_string().contains("certificates are disabled"), "{fault}");
 }
 
 #[test]
 fn a_change_that_was_not_requested_is_refused() {
-    let block_0 = genesis(1, membership(3));
-    let before = in_force_membership(&block_0);
+    let before = membership(3);
     let tip = opened();
-    let asked = request(&tip, &block_0);
+    let asked = request(&tip);
     let check = |expected: &str, record: MembershipRecord| {
         let fault = tip.check(&next(&tip, membership_of(record))).unwrap_err();
         assert_eq!(fault.to_string(), format!("change of membership: {expected}"));
@@ -538,8 +513,7 @@ proptest! {
 
     #[test]
     fn a_certificate_counts_signatures_of_the_blocks_own_term_only(view in 1_u64..4, signed in vec(0_u64..4, 5)) {
-        let tip = ChainTip::genesis(&genesis(1, membership(5))).unwrap();
-        let tip = tip.check(&opening(&tip, Term(2), 0, &[0, 1, 2])).unwrap();
+        let tip = opened_on(&genesis(1, membership(5)), Term(2), &[0, 1, 2]);
         let signers: Vec<u64> = signed.iter().copied().filter(|made_in| *made_in > 0).collect();
         let expected = view == 2 && signers.len() >= 3 && signers.iter().all(|made_in| *made_in == 2);
         prop_assert_eq!(judged(view, &signed, &tip), expected);
@@ -548,8 +522,7 @@ proptest! {
 
 #[test]
 fn a_certificate_counts_all_majorities() {
-    let tip = ChainTip::genesis(&genesis(1, membership(5))).unwrap();
-    let tip = tip.check(&opening(&tip, Term(2), 0, &[0, 1, 2])).unwrap();
+    let tip = opened_on(&genesis(1, membership(5)), Term(2), &[0, 1, 2]);
     for signers in 0..32_u64 {
         let signed: Vec<u64> = (0..5).map(|slot| (signers >> slot & 1) * 2).collect();
         assert_eq!(judged(2, &signed, &tip), signers.count_ones() >= 3);
@@ -559,7 +532,7 @@ fn a_certificate_counts_all_majorities() {
 #[test]
 fn a_certificate_in_a_body_is_of_an_ancestor_and_valid() {
     let tip = opened();
-    let signers = [(0, false, node_key(0)), (2, false, node_key(2))];
+    let signers = by(&[0, 2]);
     let carrying = |certificate| Body {
         certificate: Some(certificate),
         ..transactions_of(Vec::new())

@@ -36,14 +36,13 @@ impl BlockSource for Stream {
         let Some(block) = self.blocks.get(usize::try_from(height.get()).unwrap()) else {
             return Ok(None);
         };
-        let signers = [(0, false, node_key(0)), (1, false, node_key(1))];
         let header = block.header();
         let mut raw = RawBlock {
             header: block.header_bytes().to_vec(),
             hash: None,
             signature: block.signature().copied(),
             body: Some(block.body_bytes().to_vec()),
-            certificate: (height == CERTIFIED).then(|| certificate(header, header.term, &signers)),
+            certificate: (height == CERTIFIED).then(|| certificate(header, header.term, &by(&[0, 1]))),
         };
         (self.change)(height, &mut raw);
         Ok(Some(raw))

@@ -1,9 +1,7 @@
 //! Every kind of stored record changed, removed, swapped and added: verification detects it and reports its location.
 
-use std::path::Path;
-
 use fixture::filled::{CERTIFIED, EXECUTED, SECOND_OPENING, TIP};
-use fixture::raw::{RETIRED, Raw, copy_of, key, original, place};
+use fixture::raw::{RETIRED, Raw, key, original, place};
 use fixture::*;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
@@ -16,6 +14,7 @@ use quipu_ledger::store::{Executor, LogChange, Store, schema};
 use quipu_ledger::verify::{self, FindingLocation, VerifyOptions};
 
 use crate::fixture;
+use crate::store::listing;
 
 /// The first, the last and two in between; in the quick tier, one of these.
 fn some_of<T: Clone>(records: &[T]) -> Vec<T> {
@@ -30,7 +29,7 @@ const DERIVED: [Family; 4] = [Family::Results, Family::State, Family::History, F
 #[test]
 fn the_untouched_copy_is_sound() {
     let (dir, filled) = original();
-    let before = snapshot(dir.path());
+    let before = listing(dir.path());
     let mut steps = Vec::new();
     let report = verify::run(dir.path(), &filled.genesis, VerifyOptions::default(), &mut |progress| {
         steps.push(progress);
@@ -42,33 +41,15 @@ fn the_untouched_copy_is_sound() {
         (TIP, EXECUTED, EXECUTED)
     );
     assert_eq!(report.tip, filled.blocks.last().unwrap().hash());
-    assert_eq!(
-        report.transactions,
-        filled
-            .blocks
-            .iter()
-            .map(|block| block.transactions().len() as u64)
-            .sum::<u64>()
-    );
+    let transactions = filled.blocks.iter().flat_map(Block::transactions);
+    assert_eq!(report.transactions, transactions.count() as u64);
     assert!(report.transactions > 400);
     assert_eq!(
         (report.certified, report.not_certified(), report.not_committed()),
         (Some(CERTIFIED), 12, 2)
     );
     assert_eq!(steps.last().unwrap().done, TIP.get() + 1);
-    assert_eq!(snapshot(dir.path()), before, "verification wrote into the copy");
-}
-
-/// Names, lengths and times of all files.
-fn snapshot(dir: &Path) -> Vec<(std::ffi::OsString, u64, std::time::SystemTime)> {
-    let files = std::fs::read_dir(dir).unwrap().map(|file| file.unwrap());
-    let describe = |file: std::fs::DirEntry| {
-        let metadata = file.metadata().unwrap();
-        (file.file_name(), metadata.len(), metadata.modified().unwrap())
-    };
-    let mut files: Vec<_> = files.map(describe).collect();
-    files.sort();
-    files
+    assert!(listing(dir.path()) == before, "verification wrote into the copy");
 }
 
 #[test]
@@ -99,9 +80,7 @@ fn a_changed_record_of_the_chain_is_named_by_its_height() {
             for at in [0, value.len() / 2, value.len() - 1] {
                 let mut changed = value.clone();
                 changed[at] ^= 1;
-                let raw = Raw::new();
-                raw.put(family, &key, &changed);
-                let report = raw.verify();
+                let report = Raw::with(family, &key, &changed).verify();
                 assert_eq!(
                     report.findings[0].place,
                     place(family, &key),
@@ -117,9 +96,7 @@ fn a_changed_record_of_the_chain_is_named_by_its_height() {
 fn a_removed_record_of_the_chain_is_named_by_its_height() {
     for family in CHAIN {
         for (key, _) in some_of(&Raw::new().records(family)) {
-            let raw = Raw::new();
-            raw.delete(family, &key);
-            raw.finds("truncated", &place(family, &key));
+            Raw::without(family, &key).finds("truncated", &place(family, &key));
         }
     }
 }
@@ -140,33 +117,28 @@ fn swapped_records_of_the_chain_are_named_by_the_first_height() {
 #[test]
 fn a_record_of_the_chain_where_none_belongs_is_named() {
     for family in CHAIN {
-        let raw = Raw::new();
-        let last = raw.get(family, &height_key(TIP));
-        raw.put(family, &height_key(TIP.next()), &last);
-        raw.finds("truncated", &FindingLocation::Height(TIP.next()));
+        let last = Raw::new().get(family, &height_key(TIP));
+        Raw::with(family, &height_key(TIP.next()), &last).finds("truncated", &FindingLocation::Height(TIP.next()));
 
-        let raw = Raw::new();
-        raw.put(family, &height_key(TIP.plus(5)), &last);
-        raw.finds("truncated", &FindingLocation::Height(TIP.next()));
+        Raw::with(family, &height_key(TIP.plus(5)), &last).finds("truncated", &FindingLocation::Height(TIP.next()));
 
-        let raw = Raw::new();
         let stray = [height_key(Height(7)).as_slice(), &[0]].concat();
-        raw.put(family, &stray, &last);
         let name = format!("{}/{}", family.name(), stray.escape_ascii());
-        raw.finds("extra_record", &key(&name));
+        Raw::with(family, &stray, &last).finds("extra_record", &key(&name));
     }
 }
 
-/// Stores a block in place of the one at its height, as someone with the proposer's key could.
-fn replace(raw: &Raw, block: &Block) {
+/// A copy that has `block` in place of the one at its height, as someone with the proposer's key could.
+fn replaced(block: &Block) -> Raw {
     let record = HeaderRecord {
         hash: block.hash(),
         signature: block.signature().copied(),
         header: block.header_bytes().to_vec(),
     };
     let at = height_key(block.header().height);
-    raw.put(Family::Headers, &at, &codec::encode(&record))
-        .put(Family::Bodies, &at, block.body_bytes());
+    let raw = Raw::with(Family::Headers, &at, &codec::encode(&record));
+    raw.put(Family::Bodies, &at, block.body_bytes());
+    raw
 }
 
 fn block_at(height: Height) -> &'static Block {
@@ -177,29 +149,15 @@ fn block_at(height: Height) -> &'static Block {
 fn a_forged_signature_of_a_proposer_is_named() {
     for height in [Height(1), Height(12), SECOND_OPENING, TIP] {
         let block = block_at(height);
-        for signature in [None, Some(unknown_key().sign(&block.hash()))] {
+        let by_stranger = fixture::key(250).sign(&block.hash());
+        for (signature, kind) in [(None, "not_signed"), (Some(by_stranger), "wrong_signature")] {
             let forged = Block::new(block.header().clone(), signature, block.body().clone()).unwrap();
-            let raw = Raw::new();
-            replace(&raw, &forged);
-            let kind = if signature.is_none() {
-                "not_signed"
-            } else {
-                "wrong_signature"
-            };
-            raw.finds(kind, &FindingLocation::Height(height));
+            replaced(&forged).finds(kind, &FindingLocation::Height(height));
         }
     }
     let block_0 = &original().1.genesis;
-    let raw = Raw::new();
-    replace(
-        &raw,
-        &rules::seal(block_0.header().clone(), block_0.body().clone(), &node_key(0)).unwrap(),
-    );
-    raw.finds("damaged_block", &FindingLocation::Height(Height::ZERO));
-}
-
-fn unknown_key() -> quipu_crypto::key::SecretKey {
-    fixture::key(250)
+    let block = rules::seal(block_0.header().clone(), block_0.body().clone(), &node_key(0)).unwrap();
+    replaced(&block).finds("damaged_block", &FindingLocation::Height(Height::ZERO));
 }
 
 #[test]
@@ -231,9 +189,8 @@ fn an_election_without_its_votes_is_named_even_if_the_leader_signs_it() {
         let mut header = block.header().clone();
         header.body_root = body.root();
         header.item_count = body.items.count();
-        let raw = Raw::new();
-        replace(&raw, &rules::seal(header, body, &node_key(1)).unwrap());
-        raw.finds(kind, &FindingLocation::Height(SECOND_OPENING));
+        let block = rules::seal(header, body, &node_key(1)).unwrap();
+        replaced(&block).finds(kind, &FindingLocation::Height(SECOND_OPENING));
     }
 }
 
@@ -242,9 +199,8 @@ fn a_block_that_its_proposer_made_anew_does_not_fit_the_next_one() {
     let block = block_at(Height(25));
     let mut header = block.header().clone();
     header.time = header.time.next();
-    let raw = Raw::new();
-    replace(&raw, &rules::seal(header, block.body().clone(), &node_key(1)).unwrap());
-    raw.finds("wrong_previous", &FindingLocation::Height(Height(26)));
+    let block = rules::seal(header, block.body().clone(), &node_key(1)).unwrap();
+    replaced(&block).finds("wrong_previous", &FindingLocation::Height(Height(26)));
 }
 
 /// The last block made anew by its own leader, with something in it that the rules forbid.
@@ -256,27 +212,17 @@ fn a_forbidden_block_at_the_tip_is_named() {
         change(&mut header);
         rules::seal(header, last.body().clone(), &node_key(1)).unwrap()
     };
-    let wrong = |named: ExecutionCommitment| move |header: &mut quipu_ledger::block::Header| header.executed = named;
     let parent = block_at(TIP.previous().unwrap()).header().executed;
     let check = |kind: &str, block: &Block| {
-        let raw = Raw::new();
-        replace(&raw, block);
-        raw.finds(kind, &FindingLocation::Height(TIP));
+        replaced(block).finds(kind, &FindingLocation::Height(TIP));
     };
-    check(
-        "wrong_executed",
-        &seal(&wrong(ExecutionCommitment {
-            height: EXECUTED,
-            ..parent
-        })),
-    );
-    check(
-        "executed_changed",
-        &seal(&wrong(ExecutionCommitment {
-            state_root: last.hash(),
-            ..parent
-        })),
-    );
+    let (height, state_root) = (EXECUTED, last.hash());
+    for (kind, named) in [
+        ("wrong_executed", ExecutionCommitment { height, ..parent }),
+        ("executed_changed", ExecutionCommitment { state_root, ..parent }),
+    ] {
+        check(kind, &seal(&|header| header.executed = named));
+    }
     check("term_not_opened", &seal(&|header| header.term = Term(9)));
     check(
         "wrong_chain_root",
@@ -303,9 +249,7 @@ fn a_changed_derived_record_is_named() {
             for at in [0, value.len() / 2, value.len() - 1] {
                 let mut changed = value.clone();
                 changed[at] ^= 1;
-                let raw = Raw::new();
-                raw.put(family, &key, &changed);
-                raw.finds("changed_record", &place(family, &key));
+                Raw::with(family, &key, &changed).finds("changed_record", &place(family, &key));
             }
         }
     }
@@ -315,9 +259,7 @@ fn a_changed_derived_record_is_named() {
 fn a_removed_derived_record_is_named() {
     for family in [&DERIVED[..], &[Family::Recent]].concat() {
         for (key, _) in some_of(&Raw::new().records(family)) {
-            let raw = Raw::new();
-            raw.delete(family, &key);
-            raw.finds("missing_record", &place(family, &key));
+            Raw::without(family, &key).finds("missing_record", &place(family, &key));
         }
     }
 }
@@ -349,9 +291,7 @@ fn an_added_derived_record_is_named() {
         raw.put(family, &added, value);
         raw.finds("extra_record", &place(family, &added));
 
-        let raw = Raw::new();
-        raw.put(family, b"\x00", value);
-        raw.finds("extra_record", &key(&format!("{}/\\x00", family.name())));
+        Raw::with(family, b"\x00", value).finds("extra_record", &key(&format!("{}/\\x00", family.name())));
     }
 }
 
@@ -363,9 +303,7 @@ fn the_journal_records_of_format_3_are_compared() {
         let [changed, removed] = [(); 2].map(|()| Raw::of(old.path()));
         let (key, mut value) = changed.records(family).pop().unwrap();
         if RETIRED.contains(&family) {
-            let migrated = Raw::new();
-            migrated.put(family, &key, &value);
-            migrated.finds("extra_record", &place(family, &key));
+            Raw::with(family, &key, &value).finds("extra_record", &place(family, &key));
         }
         value[0] ^= 1;
         changed.put(family, &key, &value);
@@ -436,22 +374,12 @@ fn the_index_of_expired_transactions_is_compared() {
         Some(schema::encode_position(Version { height, position }))
     };
     let found = |id: &[u8], position: Option<Vec<u8>>| {
-        let copy = copy_of(dir.path());
-        let options = rocksdb::Options::default();
-        let families = rocksdb::DB::list_cf(&options, copy.path()).unwrap();
-        let db = rocksdb::DB::open_cf(&options, copy.path(), families).unwrap();
-        let index = db.cf_handle(Family::Transactions.name()).unwrap();
+        let raw = Raw::of(dir.path());
         match position {
-            Some(position) => db.put_cf(index, id, position).unwrap(),
-            None => db.delete_cf(index, id).unwrap(),
-        }
-        drop(db);
-        let report = verify::run(copy.path(), &genesis, VerifyOptions::default(), &mut |_| {}).unwrap();
-        report
-            .findings
-            .into_iter()
-            .map(|finding| finding.kind)
-            .collect::<Vec<_>>()
+            Some(position) => raw.put(Family::Transactions, id, &position),
+            None => raw.delete(Family::Transactions, id),
+        };
+        Vec::from_iter(raw.verify().findings.iter().map(|finding| finding.kind))
     };
     let (applied, late) = (applied.id(), late.id());
     let (applied, late) = (applied.0.as_bytes(), late.0.as_bytes());
@@ -472,24 +400,16 @@ fn an_id_that_is_remembered_for_another_time_is_named() {
     raw.delete(Family::Recent, &entry).put(Family::Recent, &later, &[]);
     let report = raw.verify();
     assert_eq!(report.findings.len(), 2);
-    assert!(
-        report
-            .findings
-            .iter()
-            .all(|finding| finding.place == place(Family::Recent, &entry))
-    );
+    let at = place(Family::Recent, &entry);
+    assert!(report.findings.iter().all(|finding| finding.place == at));
 
-    let raw = Raw::new();
-    raw.put(Family::Recent, &entry, b"value");
-    raw.finds("changed_record", &place(Family::Recent, &entry));
+    Raw::with(Family::Recent, &entry, b"value").finds("changed_record", &place(Family::Recent, &entry));
 }
 
 #[test]
 fn records_of_meta_are_named() {
-    let check = |kind: &str, name: &[u8], change: &dyn Fn(&Raw)| {
-        let raw = Raw::new();
-        change(&raw);
-        raw.finds(kind, &place(Family::Meta, name));
+    let check = |kind: &str, name: &[u8], value: &[u8]| {
+        Raw::with(Family::Meta, name, value).finds(kind, &place(Family::Meta, name));
     };
     for name in [
         meta::EXECUTED,
@@ -498,32 +418,20 @@ fn records_of_meta_are_named() {
         meta::NETWORK,
         meta::INCARNATION,
     ] {
-        check("missing_record", name, &|raw| {
-            raw.delete(Family::Meta, name);
-        });
-        check("changed_record", name, &|raw| {
-            raw.put(Family::Meta, name, b"?");
-        });
+        Raw::without(Family::Meta, name).finds("missing_record", &place(Family::Meta, name));
+        check("changed_record", name, b"?");
     }
     for name in [meta::LATTICE, meta::FRONTIER, meta::NETWORK] {
         let mut value = Raw::new().get(Family::Meta, name);
         *value.last_mut().unwrap() ^= 1;
-        check("changed_record", name, &|raw| {
-            raw.put(Family::Meta, name, &value);
-        });
+        check("changed_record", name, &value);
     }
     let promise = schema::peer_watermark_key(Slot(1));
     for name in [meta::VOTE, meta::COMMIT, meta::START, meta::SIGNED, &promise] {
-        check("changed_record", name, &|raw| {
-            raw.put(Family::Meta, name, &[0xff; 7]);
-        });
+        check("changed_record", name, &[0xff; 7]);
     }
-    check("changed_record", b"promise/1", &|raw| {
-        raw.put(Family::Meta, b"promise/1", b"");
-    });
-    check("extra_record", b"other", &|raw| {
-        raw.put(Family::Meta, b"other", b"1");
-    });
+    check("changed_record", b"promise/1", b"");
+    check("extra_record", b"other", b"1");
 }
 
 #[test]
@@ -543,41 +451,24 @@ fn a_quadruple_that_was_changed_is_named() {
             ..executed
         },
     ] {
-        let raw = Raw::new();
-        raw.put(Family::Meta, meta::EXECUTED, &codec::encode(&changed));
-        raw.finds("changed_record", &key("meta/executed"));
+        Raw::with(Family::Meta, meta::EXECUTED, &codec::encode(&changed))
+            .finds("changed_record", &key("meta/executed"));
     }
 }
 
 #[test]
 fn certificates_beside_the_chain_are_named() {
-    let at = height_key(CERTIFIED);
-    let check = |change: &dyn Fn(&Raw), height: Height| {
-        let raw = Raw::new();
-        change(&raw);
+    let check = |height: Height, value: &[u8]| {
+        let raw = Raw::with(Family::Certificates, &height_key(height), value);
         raw.finds("wrong_stored_certificate", &FindingLocation::Height(height));
     };
-    let value = Raw::new().get(Family::Certificates, &at);
-    for byte in 0..value.len() {
-        if byte % 40 == 0 {
-            let mut changed = value.clone();
-            changed[byte] ^= 1;
-            check(
-                &|raw| {
-                    raw.put(Family::Certificates, &at, &changed);
-                },
-                CERTIFIED,
-            );
-        }
+    let value = Raw::new().get(Family::Certificates, &height_key(CERTIFIED));
+    for byte in (0..value.len()).step_by(40) {
+        let mut changed = value.clone();
+        changed[byte] ^= 1;
+        check(CERTIFIED, &changed);
     }
-    let other = height_key(Height(29));
-    check(
-        &|raw| {
-            raw.put(Family::Certificates, &other, &value);
-        },
-        Height(29),
-    );
-    let raw = Raw::new();
-    raw.put(Family::Certificates, &height_key(Height(99)), &value);
-    raw.finds("truncated", &FindingLocation::Height(TIP.next()));
+    check(Height(29), &value);
+    Raw::with(Family::Certificates, &height_key(Height(99)), &value)
+        .finds("truncated", &FindingLocation::Height(TIP.next()));
 }

@@ -7,39 +7,34 @@ use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{Height, Incarnation, Slot, Term};
 use quipu_crypto::lthash::LtHash;
 use quipu_crypto::merkle::{self, Frontier};
-use quipu_ledger::block::{Block, Body, Items};
-use quipu_ledger::certificate::CommitStatement;
+use quipu_ledger::block::{Block, Items};
 use quipu_ledger::codec;
 use quipu_ledger::export::ExportWriter;
-use quipu_ledger::membership::{ChangeRequest, MembershipRecord, SignedRequest};
+use quipu_ledger::membership::{MembershipRecord, SignedRequest};
 use quipu_ledger::operation::{Condition, Namespace};
 use quipu_ledger::proof::StateQuery;
-use quipu_ledger::prover::{AssembledProof, ReceiptOptions};
 use quipu_ledger::receipt::VerifyPolicy;
 use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, SignedRecovery};
 use quipu_ledger::result::{Outcome, Reason, TransactionResult};
 use quipu_ledger::rules::{self, ChainTip};
 use quipu_ledger::state::{DigestMode, StateKey};
-use quipu_ledger::store::schema::{
-    Family, PeerWatermarkRecord, SignedRecord, VoteRecord, decode_results_record, decode_state_value,
-};
+use quipu_ledger::store::schema::{Family, PeerWatermarkRecord, SignedRecord, VoteRecord, decode_state_value};
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::verify::{self, VerifyOptions};
 use quipu_ledger::vote::{EngineId, VoteStatement};
 use serde_json::{Value, json};
 
-use crate::chain::{Chain, by, with_newcomer};
+use crate::chain::{Chain, with_newcomer};
 use crate::fixture::*;
+use crate::generated::chain::encoded;
 use crate::generated::names::version_at;
+use crate::proofs::asked;
+use crate::receipts::NEWEST;
 use crate::{lies, python};
 
 fn hex(bytes: impl AsRef<[u8]>) -> String {
     hex::encode(bytes)
-}
-
-fn encoded<T: serde::Serialize>(value: &T) -> String {
-    hex(codec::encode(value))
 }
 
 /// A chain with every kind of block: (blocks, the store in which they were executed).
@@ -50,25 +45,16 @@ fn chain(dir: &std::path::Path) -> (Vec<Block>, Store) {
     let mut tip = ChainTip::genesis(&block_0).unwrap();
     let mut blocks = vec![block_0];
     for height in 1..=6 {
-        let executed = if height == 3 || height == 6 {
-            executor.executed()
-        } else {
-            tip.header().executed
-        };
-        let mut block = match height {
+        let block = match height {
             1 => opening(&tip, Term(1), 0, &[0, 2]),
             4 => opening(&tip, Term(3), 1, &[0, 1, 2]),
             2 | 5 => next(&tip, transactions_of(transactions(&tip, &blocks))),
-            _ => next_executed(&tip, executed, transactions_of(Vec::new())),
+            _ => {
+                let mut body = transactions_of(Vec::new());
+                body.certificate = (height == 6).then(|| certificate(tip.header(), Term(3), &by(&[0, 1])));
+                next_executed(&tip, executor.executed(), body)
+            }
         };
-        if height == 6 {
-            let signers = [(0, false, node_key(0)), (1, false, node_key(1))];
-            let body = Body {
-                certificate: Some(certificate(tip.header(), Term(3), &signers)),
-                ..block.body().clone()
-            };
-            block = next_executed(&tip, executed, body);
-        }
         tip = tip.check(&block).unwrap();
         store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
         executor.execute(&block).unwrap();
@@ -260,14 +246,7 @@ fn votes(blocks: &[Block]) -> Value {
 
 fn certificates(blocks: &[Block]) -> Value {
     let certificate = blocks[6].body().certificate.clone().unwrap();
-    let statement = CommitStatement {
-        network: blocks[5].header().network,
-        engine: certificate.engine,
-        view: certificate.view,
-        height: certificate.height,
-        hash: certificate.hash,
-        membership: certificate.membership,
-    };
+    let statement = commit_statement(blocks[5].header(), certificate.view);
     json!({
         "statement": encoded(&statement),
         "statement_hash": statement.digest().to_string(),
@@ -277,18 +256,9 @@ fn certificates(blocks: &[Block]) -> Value {
 }
 
 fn change(blocks: &[Block]) -> Value {
-    let before = membership(3);
-    let mut after = before.clone();
-    after.nodes[2] = node(3, &node_key(3));
-    after.next_slot = Slot(4);
-    let request = ChangeRequest {
-        network: blocks[0].header().network,
-        nonce: [5; 16],
-        expires_at: START.plus(60_000),
-        expected_height: Height::ZERO,
-        expected_hash: blocks[0].hash(),
-        membership: after.clone(),
-    };
+    let (before, after) = (membership(3), with_newcomer(3));
+    let tip = ChainTip::genesis(&blocks[0]).unwrap();
+    let request = change_request(&tip, START.plus(60_000), after.clone());
     let hash = request.hash();
     let approvals = [0, 2].map(|number| (format!("org-{number}"), administrator_key(number).sign(&hash)));
     let signed = SignedRequest {
@@ -320,14 +290,9 @@ fn recovery(blocks: &[Block]) -> Value {
         tip = tip.check_stored(block).unwrap();
     }
     let request = RecoveryRequest {
-        network: tip.network(),
-        expires_at: tip.header().time.plus(60_000),
-        tip: tip.id(),
         certified: Height(6),
-        expected_height: Height::ZERO,
-        expected_hash: blocks[0].hash(),
-        survivor: Slot(2),
         learners: vec![Slot(0)],
+        ..recovery_request(&tip, tip.header().time.plus(60_000), Slot(2))
     };
     let hash = request.hash();
     let approvals = [0, 2].map(|number| (format!("org-{number}"), administrator_key(number).sign(&hash)));
@@ -336,8 +301,7 @@ fn recovery(blocks: &[Block]) -> Value {
         approvals: approvals.to_vec(),
     };
     let mut body = membership_of(tip.recover(signed).unwrap());
-    let signers = [(1, false, node_key(1)), (2, false, node_key(2))];
-    body.certificate = Some(certificate(tip.header(), Term(3), &signers));
+    body.certificate = Some(certificate(tip.header(), Term(3), &by(&[1, 2])));
     let (term, time) = (tip.header().term.plus(RECOVERY_TERM_JUMP), tip.header().time.plus(1000));
     let header = tip.next(term, time, Slot(2), tip.header().executed, &body);
     let block = rules::seal(header, body, &node_key(2)).unwrap();
@@ -360,16 +324,11 @@ fn receipts() -> Value {
     }
     chain.change(with_newcomer(3), &by(&[0, 1]));
     chain.put(&by(&[0, 3]));
-    let newest = ReceiptOptions {
-        newest: true,
-        since: None,
-    };
-    let changed = chain.reaching(id, newest);
-    let joint = chain.tip.begin_change(chain.request(with_newcomer(4)));
-    chain.write(&next(&chain.tip, membership_of(joint)));
+    let changed = chain.reaching(id, NEWEST);
+    chain.enter_joint(chain.request(with_newcomer(4)));
     chain.recover(0);
     chain.put(&by(&[0]));
-    let receipts = [direct, changed, chain.reaching(id, newest)].map(|receipt| {
+    let receipts = [direct, changed, chain.reaching(id, NEWEST)].map(|receipt| {
         let proven = receipt.verify(&chain.genesis, &VerifyPolicy::default()).unwrap();
         json!({
             "receipt": hex(receipt.encode()),
@@ -393,7 +352,7 @@ fn state_proofs() -> Value {
     let second = chain.transaction(vec![put("default", "a", "second"), delete("default", "c")]);
     chain.settle(vec![second], &by(&[0, 1]));
     let namespace = Namespace::new("default").unwrap();
-    let key = |key: &str| StateQuery::Key(StateKey::new(&namespace, key.as_bytes()));
+    let key = |key: &str| asked("default", key.as_bytes());
     let keys = |after: Option<&str>| StateQuery::Prefix {
         namespace: namespace.clone(),
         prefix: b"b".to_vec(),
@@ -408,10 +367,8 @@ fn state_proofs() -> Value {
         (keys(Some("b")), None),
     ];
     let proofs = questions.into_iter().map(|(question, at)| {
-        let AssembledProof::Proof(proof) = chain.store.prove_state(question, at, None, 1).unwrap() else {
-            unreachable!("its height is certified")
-        };
-        let proven = proof.verify(&chain.genesis, &VerifyPolicy::default()).unwrap();
+        let proof = chain.prove(question, at, 1);
+        let proven = chain.proven(&proof);
         let entries = proven.entries.iter().map(|entry| {
             let (height, position) = (entry.version.height.get(), entry.version.position);
             json!({ "key": hex(&entry.key), "value": hex(&entry.value), "height": height, "position": position })
@@ -562,7 +519,7 @@ fn refused(blocks: &[Block]) -> Value {
 fn the_vectors_are_what_the_code_makes() {
     let dir = tempfile::tempdir().unwrap();
     let (blocks, store) = chain(dir.path());
-    let outcomes = decode_results_record(&records_at(&store, Height(2))).unwrap().outcomes;
+    let outcomes = store.view().unwrap().results(Height(2)).unwrap().unwrap().outcomes;
     assert_eq!(outcomes[2], Outcome::Failed(Reason::RequirementFailed { operation: 0 }));
     let vectors = json!({
         "format": 2,
@@ -594,12 +551,6 @@ fn the_vectors_are_what_the_code_makes() {
         assert_eq!(kept, made, "vectors.json, line {line}: the format has changed");
     }
     assert_eq!(kept.len(), made.len());
-}
-
-fn records_at(store: &Store, height: Height) -> Vec<u8> {
-    let key = quipu_ledger::store::schema::height_key(height);
-    let mut records = store.records(Family::Results).unwrap().map(|record| record.unwrap());
-    records.find(|(found, _)| **found == key).unwrap().1.into_vec()
 }
 
 /// A verifier in another language, written from `FORMAT.md` alone, agrees; and it refuses a changed file.

@@ -173,13 +173,11 @@ fn refused(raw: Raw) -> ExportSourceError {
 
 #[test]
 fn a_copy_without_the_whole_chain_is_refused_and_says_what_is_missing() {
-    let raw = Raw::new();
-    raw.put(Family::Meta, meta::PRUNED, &height_key(Height(5)));
+    let raw = Raw::with(Family::Meta, meta::PRUNED, &height_key(Height(5)));
     assert!(matches!(refused(raw), ExportSourceError::Pruned { from: Height(5) }));
 
-    let raw = Raw::new();
     let (first, last) = (Height(3), original().1.blocks[9].header().executed);
-    raw.put(Family::Meta, meta::GAP, &codec::encode(&Gap { first, last }));
+    let raw = Raw::with(Family::Meta, meta::GAP, &codec::encode(&Gap { first, last }));
     match refused(raw) {
         ExportSourceError::Gap {
             first: Height(3),
@@ -188,8 +186,7 @@ fn a_copy_without_the_whole_chain_is_refused_and_says_what_is_missing() {
         other => panic!("{other}"),
     }
 
-    let raw = Raw::new();
-    raw.put(Family::Meta, meta::COMMIT, &height_key(Height(50)));
+    let raw = Raw::with(Family::Meta, meta::COMMIT, &height_key(Height(50)));
     assert!(matches!(
         refused(raw),
         ExportSourceError::Truncated {
@@ -217,9 +214,7 @@ fn a_copy_without_the_whole_chain_is_refused_and_says_what_is_missing() {
 
 #[test]
 fn a_damaged_block_ends_an_export_with_an_error() {
-    let raw = Raw::new();
-    raw.delete(Family::Bodies, &height_key(Height(17)));
-    let dir = raw.into_dir();
+    let dir = Raw::without(Family::Bodies, &height_key(Height(17))).into_dir();
     let chain = ExportSource::open(dir.path()).unwrap();
     let blocks: Vec<_> = chain.blocks().collect();
     let error = blocks.last().unwrap().as_ref().err().unwrap();

@@ -30,9 +30,8 @@ fn few() -> &'static (Vec<Block>, Certificate) {
             tip = tip.check(&block).unwrap();
             blocks.push(block);
         }
-        let signers = [(0, false, node_key(0)), (1, false, node_key(1))];
         let certified = blocks[2].header();
-        let certificate = certificate(certified, certified.term, &signers);
+        let certificate = certificate(certified, certified.term, &by(&[0, 1]));
         (blocks, certificate)
     })
 }

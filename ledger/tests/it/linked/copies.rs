@@ -5,15 +5,15 @@ use quipu_ledger::governance::GovernanceAction;
 use quipu_ledger::recorded::ChainContext;
 use quipu_ledger::shard::MoveKind::{Freeze, Receive};
 use quipu_ledger::shard::{BucketSet, Ring};
-use quipu_ledger::snapshot::{RestoreOutcome, StateSnapshot};
-use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store};
-use quipu_ledger::transfer;
+use quipu_ledger::snapshot::StateSnapshot;
+use quipu_ledger::store::Store;
 use quipu_ledger::verify::{self, VerifyOptions};
 
 use super::moves::Move;
-use crate::fixture::{put, small_store};
+use crate::fixture::put;
+use crate::fixture::raw::verify_export;
 use crate::generated::names::*;
-use crate::policies::store_chain::{copy_of, download_from};
+use crate::policies::store_chain::{catch_up, copy_of, join_from, open};
 
 /// Verifies the ledger's store and export, and copies the store as files and as a snapshot. Both copies must then execute
 /// the blocks that `extend` appends to the ledger's results. `inspect` sees each copy after that.
@@ -31,26 +31,14 @@ pub fn assert_copies_continue(
         (audit.report.findings, audit.intents),
         (vec![], ledger.intent_records())
     );
-    let export = ledger.chain.export();
-    let report = transfer::verify((export.as_slice(), 0), &genesis, VerifyOptions::default(), &mut |_| ());
+    let report = verify_export(&ledger.chain.export(), &genesis);
     assert_eq!(report.unwrap().findings, []);
 
-    let (own, download) = download_from(&source, &genesis, dir.path(), &snapshot);
-    let Ok(RestoreOutcome::Whole(download)) = download.assemble(&own, &small_store(), ExecutionPool::none()) else {
-        panic!("the snapshot was refused");
-    };
-    download.install(own, &dir.path().join("data"), &[]).unwrap();
+    let restored = join_from(&source, &genesis, dir.path(), &snapshot);
 
     extend(ledger);
-    for path in [copy.path(), &dir.path().join("data")] {
-        let store = Store::open_with(path, &small_store()).unwrap();
-        let mut executor = Executor::open(&store).unwrap();
-        for block in &ledger.chain.blocks[executor.executed().height.next().get() as usize..] {
-            if block.header().height > store.tip().height {
-                store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
-            }
-            executor.execute(block).unwrap();
-        }
+    for store in [open(copy.path()), restored] {
+        let executor = catch_up(&store, &ledger.chain.blocks);
         assert_eq!(executor.executed(), ledger.chain.results.last().unwrap().0);
         inspect(ledger, &store);
     }

@@ -6,9 +6,8 @@ mod statements;
 mod vectors;
 
 use quipu_fixtures::linked::Ledger;
-use quipu_ledger::transfer;
-use quipu_ledger::verify::VerifyOptions;
 
+use crate::fixture::raw::verify_export;
 use crate::policies::spec::{assert_same_replay, has_python};
 
 /// Asserts that both verifiers replay the ledgers to the same results. A [`Ledger`] has already compared serial and
@@ -17,8 +16,7 @@ use crate::policies::spec::{assert_same_replay, has_python};
 pub fn assert_verifiers_agree(ledgers: &mut [Ledger]) {
     for Ledger { chain, .. } in &mut *ledgers {
         chain.finish();
-        let (export, options) = (chain.export(), VerifyOptions::default());
-        let report = transfer::verify((export.as_slice(), 0), &chain.blocks[0], options, &mut |_| ());
+        let report = verify_export(&chain.export(), &chain.blocks[0]);
         assert_eq!(report.unwrap().findings, []);
     }
     if has_python() {

@@ -9,17 +9,16 @@ use quipu_ledger::asset::{AssetAction, PostingKind, RecordKey, StatementFilter, 
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Namespace, Operation, Version};
 use quipu_ledger::result::Outcome;
-use quipu_ledger::snapshot::{Backfill, RestoreOutcome, StateSnapshot};
+use quipu_ledger::snapshot::{Backfill, StateSnapshot};
 use quipu_ledger::step::Step;
-use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Page, ReadView, Store, StoreError};
+use quipu_ledger::store::{Page, ReadView, Store, StoreError};
 use quipu_ledger::transaction::SignedTransaction;
 
 use crate::fixture::{self, delete, put, small_store};
 use crate::generated::chain::instruct;
 use crate::generated::level_4::*;
 use crate::generated::names::*;
-use crate::generated::names::{balance_key, hold_action, post_action, void_action};
-use crate::policies::store_chain::{copy_of, download_from, instruction_id};
+use crate::policies::store_chain::{catch_up, copy_of, instruction_id, join_from};
 
 const DAY_MS: u64 = 86_400_000;
 const OLDEST_FIRST: StatementFilter = StatementFilter {
@@ -356,19 +355,8 @@ fn a_store_from_a_snapshot_answers_rightly_or_not_at_all() {
     ledger.chain.finish();
 
     let (dir, genesis) = (tempfile::tempdir().unwrap(), ledger.chain.blocks[0].clone());
-    let (own, download) = download_from(ledger.store(), &genesis, dir.path(), &snapshot);
-    let Ok(RestoreOutcome::Whole(download)) = download.assemble(&own, &small_store(), ExecutionPool::none()) else {
-        panic!("the snapshot was refused");
-    };
-    download.install(own, &dir.path().join("data"), &[]).unwrap();
-    let restored = Store::open_with(&dir.path().join("data"), &small_store()).unwrap();
-    let mut executor = Executor::open(&restored).unwrap();
-    for block in &ledger.chain.blocks[executor.executed().height.next().get() as usize..] {
-        if block.header().height > restored.tip().height {
-            restored.write_log(&[LogChange::Append(block.clone())], false).unwrap();
-        }
-        executor.execute(block).unwrap();
-    }
+    let restored = join_from(ledger.store(), &genesis, dir.path(), &snapshot);
+    let _executor = catch_up(&restored, &ledger.chain.blocks);
 
     let check = || {
         assert_never_wrong(&restored, &source, last_day);

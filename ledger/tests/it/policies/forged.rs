@@ -4,18 +4,18 @@
 use quipu_crypto::id::{Height, TransactionId};
 use quipu_fixtures::linked::pay;
 use quipu_ledger::block::HEADER_VERSION;
+use quipu_ledger::codec;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::Detail;
+use quipu_ledger::store::LogChange;
 use quipu_ledger::store::schema::{self, Family, ResultsRecord, height_key};
-use quipu_ledger::store::{Executor, LogChange};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_ledger::verify::{self, AuditFinding, VerifyOptions};
-use quipu_ledger::{codec, transfer};
+use quipu_ledger::verify::AuditFinding;
 
 use super::chain::{ALICE, BOB, CAROL, member, put_bytes};
 use super::spec::{define_assets, has_python, verify as verify_with_python};
-use super::store_chain::{copy_of, create};
-use crate::fixture::raw::Raw;
+use super::store_chain::{catch_up, copy_of, create};
+use crate::fixture::raw::{Raw, verify_export, verify_store};
 use crate::fixture::{delete, put};
 use crate::generated::chain::ExportedChain;
 
@@ -60,8 +60,7 @@ impl Forgery {
     }
 
     fn findings_in_export(&self) -> Vec<AuditFinding> {
-        let (export, options) = (self.chain.export(), VerifyOptions::default());
-        let report = transfer::verify((export.as_slice(), 0), &self.chain.blocks[0], options, &mut |_| ());
+        let report = verify_export(&self.chain.export(), &self.chain.blocks[0]);
         report.unwrap().findings
     }
 
@@ -69,33 +68,23 @@ impl Forgery {
     fn findings_in_store(&self) -> Vec<AuditFinding> {
         let (dir, blocks) = (tempfile::tempdir().unwrap(), &self.chain.blocks);
         let store = create(dir.path(), &blocks[0]);
-        let mut executor = Executor::open(&store).unwrap();
-        let appended = Vec::from_iter(blocks[1..].iter().cloned().map(LogChange::Append));
-        store.write_log(&appended, false).unwrap();
-        for block in &blocks[1..=self.chain.results.len()] {
-            executor.execute(block).unwrap();
-        }
+        let _executor = catch_up(&store, &blocks[..=self.chain.results.len()]);
+        let last = LogChange::Append(blocks.last().unwrap().clone());
+        store.write_log(&[last], false).unwrap();
         let raw = Raw::of(copy_of(&store).path());
         for (executed, outcomes) in self.chain.results.iter().cloned() {
             let record = codec::encode(&ResultsRecord { executed, outcomes });
-            raw.put(Family::Results, &height_key(executed.height), &record).put(
-                Family::Meta,
-                b"executed",
-                &codec::encode(&executed),
-            );
+            raw.put(Family::Results, &height_key(executed.height), &record);
+            raw.put(Family::Meta, b"executed", &codec::encode(&executed));
         }
         for (key, _) in raw.records(Family::State) {
             raw.delete(Family::State, &key);
         }
         for (key, stored) in &self.chain.maps.state {
-            raw.put(
-                Family::State,
-                key.as_bytes(),
-                &schema::encode_state_value(stored.as_ref()),
-            );
+            let record = schema::encode_state_value(stored.as_ref());
+            raw.put(Family::State, key.as_bytes(), &record);
         }
-        let report = verify::run(raw.into_dir().path(), &blocks[0], VerifyOptions::default(), &mut |_| ());
-        report.unwrap().findings
+        verify_store(raw.into_dir().path(), &blocks[0]).findings
     }
 }
 

@@ -48,18 +48,13 @@ fn only_the_owner_changes_a_key_or_hands_it_over() {
             Err((Reason::NotPermitted { operation: 0 }, Some(Detail::NotOwner)))
         );
     }
-    assert_eq!(
-        chain.send(ALICE, [give("plot", &member("bbo"))]),
-        refused(Detail::UnknownOwner)
-    );
-    assert_eq!(
-        chain.send(ALICE, [put("deeds.owner", "plot", "bob")]),
-        refused(Detail::Malformed)
-    );
-    assert_eq!(
-        chain.send(ALICE, [delete("deeds.owner", "plot")]),
-        refused(Detail::ReadOnly)
-    );
+    for (operation, detail) in [
+        (give("plot", &member("bbo")), Detail::UnknownOwner),
+        (put("deeds.owner", "plot", "bob"), Detail::Malformed),
+        (delete("deeds.owner", "plot"), Detail::ReadOnly),
+    ] {
+        assert_eq!(chain.send(ALICE, [operation]), refused(detail));
+    }
 
     let block = vec![
         chain.sign(ALICE, [give("plot", &member("bob"))]),

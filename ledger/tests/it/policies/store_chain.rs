@@ -20,10 +20,9 @@ use quipu_ledger::verify::{self, AuditFinding, VerifyError, VerifyReport};
 use tempfile::TempDir;
 
 use super::chain::{ALICE, BOB, CAROL, account, approvals, member, name, namespace, payment};
-use crate::chain::by;
 use crate::fixture;
 use crate::fixture::raw::at_level;
-use crate::fixture::small_store;
+use crate::fixture::{by, small_store};
 use crate::generated::names::{instruction_of, issued_by, rights};
 
 /// A chain format, and whether the network has state proofs.
@@ -40,14 +39,12 @@ pub fn for_every_kind(test: impl Fn(Kind) + Sync) {
 }
 
 pub fn create(dir: &Path, genesis: &Block) -> Store {
-    Store::create_with(
-        dir,
-        genesis.header().network,
-        genesis,
-        Incarnation([7; 16]),
-        &small_store(),
-    )
-    .unwrap()
+    let network = genesis.header().network;
+    Store::create_with(dir, network, genesis, Incarnation([7; 16]), &small_store()).unwrap()
+}
+
+pub fn open(dir: &Path) -> Store {
+    Store::open_with(dir, &small_store()).unwrap()
 }
 
 pub fn copy_of(store: &Store) -> TempDir {
@@ -276,16 +273,12 @@ impl StoredChain {
 
     /// Like [`Self::restore`], for an honest snapshot. Returns the new store.
     pub fn join(&self, dir: &Path, snapshot: &StateSnapshot<'_>) -> Store {
-        let (own, Ok(RestoreOutcome::Whole(download))) = self.restore(dir, snapshot) else {
-            panic!("the snapshot was refused");
-        };
-        download.install(own, &dir.join("data"), &[]).unwrap();
-        Store::open_with(&dir.join("data"), &small_store()).unwrap()
+        join_from(&self.store, &self.blocks[0], dir, snapshot)
     }
 }
 
 /// Downloads `snapshot` into a new store in `dir`, with the headers and blocks of `source`.
-pub fn download_from(
+fn download_from(
     source: &Store,
     genesis: &Block,
     dir: &Path,
@@ -305,4 +298,26 @@ pub fn download_from(
         added.unwrap();
     }
     (own, download)
+}
+
+/// Restores and opens a store in `dir` from an honest `snapshot`, with the headers and blocks of `source`.
+pub fn join_from(source: &Store, genesis: &Block, dir: &Path, snapshot: &StateSnapshot<'_>) -> Store {
+    let (own, download) = download_from(source, genesis, dir, snapshot);
+    let Ok(RestoreOutcome::Whole(download)) = download.assemble(&own, &small_store(), ExecutionPool::none()) else {
+        panic!("the snapshot was refused");
+    };
+    download.install(own, &dir.join("data"), &[]).unwrap();
+    open(&dir.join("data"))
+}
+
+/// Executes the rest of a chain, and appends those of its `blocks` that `store` lacks.
+pub fn catch_up(store: &Store, blocks: &[Block]) -> Executor {
+    let mut executor = Executor::open(store).unwrap();
+    for block in &blocks[executor.executed().height.next().get() as usize..] {
+        if block.header().height > store.tip().height {
+            store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
+        }
+        executor.execute(block).unwrap();
+    }
+    executor
 }

@@ -21,11 +21,10 @@ use tempfile::TempDir;
 
 use super::chain::{ALICE, CAROL, namespace};
 use super::store_chain::*;
-use crate::chain::by;
-use crate::fixture::raw::Raw;
-use crate::fixture::{self, delete, put, small_store};
+use crate::fixture::raw::{Raw, verify_export};
+use crate::fixture::{self, by, delete, put, small_store};
 use crate::generated::chain::UNKNOWN_LEVEL;
-use crate::generated::names::balance_key;
+use crate::generated::names::{balance_key, version_at};
 
 /// A copy of `store` with changed records.
 fn changed(store: &Store, change: impl FnOnce(&Raw) -> &Raw) -> TempDir {
@@ -73,7 +72,7 @@ fn an_import_has_the_same_records_and_verifies() {
         for level in [Headers, Bodies] {
             assert_eq!(chain.verify(&data, level).unwrap().findings, []);
         }
-        let imported = Store::open_with(&data, &small_store()).unwrap();
+        let imported = open(&data);
         assert_eq!(
             (meta_record(&imported, "level"), format_of(&imported)),
             (Some(vec![1, 1, 2]), 6)
@@ -124,13 +123,7 @@ fn a_wrong_detail_computed_value_or_level_is_found() {
         let (mut chain, overdraft) = bank_with_overdraft(kind);
         chain.settle();
         let balance = StateKey::new(&namespace("cash.balance"), &balance_key("bob"));
-        let history_key = schema::history_key(
-            &balance,
-            Version {
-                position: 0,
-                ..overdraft
-            },
-        );
+        let history_key = schema::history_key(&balance, version_at(overdraft.height.get(), 0));
         let copy = changed(&chain.store, |raw| {
             raw.put(Family::History, &history_key, &[0, 0, 3, 22, 0, 0])
                 .put(Family::Transactions, &schema::detail_key(overdraft), b"not_owner")
@@ -167,12 +160,11 @@ fn verification_stops_at_a_valid_upgrade_that_it_does_not_implement() {
         let transaction = chain.sign(CAROL, chain.upgrade(UNKNOWN_LEVEL, 2));
         chain.append(chain.next_block(vec![transaction]));
         let copy = copy_of(&chain.store);
-        let (export, options) = (chain.export(), VerifyOptions::default());
         let results = [
             chain.verify(copy.path(), Headers),
             chain.verify(copy.path(), Bodies),
             chain.verify(copy.path(), Replay),
-            transfer::verify((export.as_slice(), 0), &chain.blocks[0], options, &mut |_| ()),
+            verify_export(&chain.export(), &chain.blocks[0]),
         ];
         for error in results.map(Result::unwrap_err) {
             assert!(
@@ -210,13 +202,10 @@ fn a_store_from_a_snapshot_does_not_know_earlier_computed_records() {
         assert!(is_unknown(
             view.get_at(&balances, &alice, overdraft.height).unwrap_err()
         ));
-        assert!(is_unknown(
-            view.history(&balances, &alice, None, 100, usize::MAX).unwrap_err()
-        ));
-        assert!(is_unknown(
-            view.history(&system_namespace(), b"policy/cash", None, 100, usize::MAX)
-                .unwrap_err()
-        ));
+        let system = system_namespace();
+        let history = |space, key: &[u8], after| view.history(space, key, after, 100, usize::MAX);
+        assert!(is_unknown(history(&balances, &alice, None).unwrap_err()));
+        assert!(is_unknown(history(&system, b"policy/cash", None).unwrap_err()));
         assert!(is_unknown(scan(overdraft.height).unwrap_err()));
         if kind.1 {
             let query = StateQuery::Key(StateKey::new(&balances, &alice));
@@ -227,10 +216,7 @@ fn a_store_from_a_snapshot_does_not_know_earlier_computed_records() {
             ));
         }
 
-        let detail = view.detail(Version {
-            height: from,
-            position: 1,
-        });
+        let detail = view.detail(version_at(from.get(), 1));
         assert_eq!(detail, Ok(Some(Detail::InsufficientFunds)));
         let amount = |key: &[u8], height| available(&view.get_at(&balances, key, height).unwrap().unwrap().value);
         assert_eq!(
@@ -242,17 +228,8 @@ fn a_store_from_a_snapshot_does_not_know_earlier_computed_records() {
             scan(from),
             source.scan_history(&balances, &[], None, from, 100, usize::MAX)
         );
-        let after = Some(Version {
-            position: u32::MAX,
-            ..overdraft
-        });
-        assert_eq!(
-            view.history(&balances, &alice, after, 100, usize::MAX)
-                .unwrap()
-                .items
-                .len(),
-            2
-        );
+        let after = Some(version_at(overdraft.height.get(), u32::MAX));
+        assert_eq!(history(&balances, &alice, after).unwrap().items.len(), 2);
 
         // A node that catches up by snapshot keeps the computed records that it had before.
         let marked = changed(&source, |raw| {
@@ -286,14 +263,9 @@ fn a_store_from_a_snapshot_before_the_upgrade_records_it_and_knows_everything() 
 
 /// Restores the snapshot of `copy`. Returns what its sender is blamed for, or `None` for "upgrade needed".
 fn blame(chain: &StoredChain, copy: &TempDir) -> Option<InvalidSyncData> {
-    let (peer, dir) = (
-        Store::open_with(copy.path(), &small_store()).unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
-    match chain
-        .restore(dir.path(), &StateSnapshot::take(&peer).unwrap().unwrap())
-        .1
-    {
+    let (peer, dir) = (open(copy.path()), tempfile::tempdir().unwrap());
+    let snapshot = StateSnapshot::take(&peer).unwrap().unwrap();
+    match chain.restore(dir.path(), &snapshot).1 {
         Ok(RestoreOutcome::Deceived(_, _, data)) => Some(data),
         Ok(RestoreOutcome::Whole(_)) => panic!("the snapshot was accepted"),
         Err(error) => {
@@ -344,7 +316,7 @@ fn a_planted_upgrade_does_not_give_upgrade_needed() {
         let copy = changed(&chain.store, |raw| {
             put_upgrade(raw, &chain.upgrade(UNKNOWN_LEVEL, 2), old)
         });
-        let peer = Store::open_with(copy.path(), &small_store()).unwrap();
+        let peer = open(copy.path());
         for (offered, expected) in [
             (vec![height], InvalidSyncData::Block { height: old }),
             (vec![height, old], InvalidSyncData::State(height)),
@@ -429,7 +401,7 @@ fn an_upgrade_in_a_downloaded_block_gives_upgrade_needed() {
     record(&[]);
     put_upgrade(&raw, &upgrade, height).delete(Family::Meta, b"level");
     let dir = raw.into_dir();
-    chain.store = Store::open_with(dir.path(), &small_store()).unwrap();
+    chain.store = open(dir.path());
     chain.append(chain.next_block(Vec::new()));
     let block = fixture::next_executed(&chain.tip, executed, fixture::transactions_of(Vec::new()));
     chain.append(block);
@@ -452,7 +424,7 @@ fn the_level_outlasts_the_pruning_of_its_block_but_not_a_corrupt_tail() {
         chain.append(chain.next_block(vec![upgrade]));
         let (block, key) = (chain.blocks[2].clone(), height_key(Height(2)));
         let torn = changed(&chain.store, |raw| raw.put(Family::Headers, &key, b"torn"));
-        let store = Store::open_with(torn.path(), &small_store()).unwrap();
+        let store = open(torn.path());
         assert_eq!((store.required_level(), meta_record(&store, "level")), (None, None));
 
         chain.executor().execute(&block).unwrap();
@@ -480,7 +452,7 @@ fn an_unapproved_upgrade_reads_no_old_membership_block() {
     let copy = changed(&chain.store, |raw| {
         raw.put(Family::Bodies, &height_key(old), b"damaged")
     });
-    let store = Store::open_with(copy.path(), &small_store()).unwrap();
+    let store = open(copy.path());
     let transaction = chain.sign(CAROL, chain.upgrade(1, 1));
     let block = chain.next_block(vec![transaction]);
     store.write_log(&[LogChange::Append(block.clone())], false).unwrap();
@@ -494,10 +466,7 @@ fn an_interrupted_restore_does_not_keep_the_level_of_an_unverified_state() {
     chain.run(Vec::new());
     chain.settle();
     let copy = changed(&chain.store, |raw| put_upgrade(raw, &chain.upgrade(1, 2), height));
-    let (peer, dir) = (
-        Store::open_with(copy.path(), &small_store()).unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
+    let (peer, dir) = (open(copy.path()), tempfile::tempdir().unwrap());
     let (own, download) = chain.download(dir.path(), &StateSnapshot::take(&peer).unwrap().unwrap());
     drop(download);
 
@@ -510,7 +479,7 @@ fn an_interrupted_restore_does_not_keep_the_level_of_an_unverified_state() {
     std::fs::rename(damaged.path(), &staged).unwrap();
     let download = SnapshotDownload::open(&staging, &own, &small_store()).unwrap();
     assert!(download.assemble(&own, &small_store(), ExecutionPool::none()).is_err());
-    let store = Store::open_with(&staged, &small_store()).unwrap();
+    let store = open(&staged);
     assert_eq!(store.view().unwrap().height(), height);
     assert_eq!((store.required_level(), format_of(&store)), (None, 5));
 }
@@ -523,7 +492,7 @@ fn only_a_computed_key_of_an_upgraded_store_has_a_value_in_its_history() {
             let (height, space) = (chain.apply(ALICE, put(space, "key", "value")), namespace(space));
             let key = schema::history_key(&StateKey::new(&space, b"key"), Version { height, position: 0 });
             let copy = changed(&chain.store, |raw| raw.put(Family::History, &key, &[0, 0, 0]));
-            let store = Store::open_with(copy.path(), &small_store()).unwrap();
+            let store = open(copy.path());
             let read = store.view().unwrap().history(&space, b"key", None, 10, usize::MAX);
             assert!(matches!(read, Err(StoreError::DamagedRecord { .. })), "{read:?}");
         }
@@ -545,8 +514,7 @@ fn a_false_commitment_is_found_although_an_unimplemented_upgrade_follows() {
         let body = fixture::transactions_of(vec![chain.sign(CAROL, chain.upgrade(UNKNOWN_LEVEL, 2))]);
         chain.append(fixture::next_executed(&chain.tip, executed, body));
 
-        let (export, options) = (chain.export(), VerifyOptions::default());
-        let of_export = transfer::verify((export.as_slice(), 0), &chain.blocks[0], options, &mut |_| ());
+        let of_export = verify_export(&chain.export(), &chain.blocks[0]);
         for findings in [
             chain.findings(copy_of(&chain.store).path()),
             of_export.unwrap().findings,
@@ -565,7 +533,7 @@ fn an_upgraded_store_starts_with_a_damaged_old_membership_block() {
     let copy = changed(&chain.store, |raw| {
         raw.put(Family::Bodies, &height_key(old), b"damaged")
     });
-    let store = Store::open_with(copy.path(), &small_store()).unwrap();
+    let store = open(copy.path());
     let mut executor = Executor::open(&store).unwrap();
     chain.apply(CAROL, chain.set_policy(0, "cash", Policy::Assets));
     let block = chain.blocks.last().unwrap();

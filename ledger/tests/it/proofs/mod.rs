@@ -54,7 +54,7 @@ impl Chain {
             .into_iter()
             .map(|operation| self.transaction(vec![operation]));
         let transactions = transactions.collect();
-        self.write(&next(&self.tip, transactions_of(transactions)));
+        self.append(transactions);
         state
     }
 }
@@ -88,9 +88,9 @@ impl Chain {
 }
 
 /// The same of a map.
-fn asked_of(state: &State, prefix: &str, after: Option<&str>) -> Held {
+fn asked_of(state: &State, name: &str, prefix: &str, after: Option<&str>) -> Held {
     let asked = state.iter().filter(|((namespace, key), _)| {
-        namespace == "default"
+        namespace == name
             && key.starts_with(prefix.as_bytes())
             && after.is_none_or(|after| key.as_slice() > after.as_bytes())
     });
@@ -130,17 +130,18 @@ proptest! {
                 certified = chain.tip.id().height;
             }
         }
+        let keys_of = |name| StateQuery::Prefix {
+            namespace: namespace(name),
+            prefix: prefix.clone().into_bytes(),
+            after: after.clone().map(|after| after.into_bytes().into()),
+        };
         let reach = |at: Height| chain.store.prove_state(asked("default", b"a"), Some(at), None, 1).unwrap();
         for (state, at) in states.iter().zip((0..).map(Height)) {
             // A plain read needs no certificate.
-            let question = StateQuery::Prefix {
-                namespace: namespace("default"),
-                prefix: prefix.clone().into_bytes(),
-                after: after.clone().map(|after| after.into_bytes().into()),
-            };
+            let question = keys_of("default");
             prop_assert_eq!(
                 chain.read_through(question, at, limit),
-                asked_of(state, &prefix, after.as_deref()),
+                asked_of(state, "default", &prefix, after.as_deref()),
                 "{} at {}", prefix, at
             );
             prop_assert_eq!(matches!(reach(at), AssembledProof::NotCertified), at > certified);
@@ -157,18 +158,10 @@ proptest! {
                         prop_assert_eq!(proven.height, at);
                     }
                 }
-                let question = StateQuery::Prefix {
-                    namespace: namespace(name),
-                    prefix: prefix.clone().into_bytes(),
-                    after: after.clone().map(|after| after.into_bytes().into()),
-                };
+                let question = keys_of(name);
                 let proven = chain.proven(&chain.prove(question, Some(at), limit));
-                let wanted = state.iter().filter(|((found, key), _)| {
-                    found == name && key.starts_with(prefix.as_bytes())
-                        && after.as_ref().is_none_or(|after| key.as_slice() > after.as_bytes())
-                });
-                let wanted: Vec<_> = wanted.map(|((_, key), (version, value))| (key, *version, value)).collect();
-                let found: Vec<_> = proven.entries.iter().map(|one| (&one.key, one.version, &one.value)).collect();
+                let wanted = asked_of(state, name, &prefix, after.as_deref());
+                let found = Held::from_iter(proven.entries.into_iter().map(|one| (one.key, one.version, one.value)));
                 let page = &wanted[..wanted.len().min(found.len())];
                 prop_assert_eq!(&found[..], page);
                 prop_assert_eq!(proven.next.is_some(), wanted.len() > found.len());
@@ -181,13 +174,13 @@ proptest! {
 #[test]
 fn a_value_that_was_written_often_since_is_proven_for_the_past() {
     let mut chain = Chain::founded(1);
-    let first = chain_put(&mut chain, "b", "first");
+    let first = chain.transaction(vec![put("default", "b", "first")]);
     chain.settle(vec![first], &by(&[0, 1]));
     let then = chain.tip.id().height;
     for number in 0..40 {
         let write = ["a", "b", "c"].map(|key| put("default", key, &number.to_string()));
         let transaction = chain.transaction(write.to_vec());
-        chain.write(&next(&chain.tip, transactions_of(vec![transaction])));
+        chain.append(vec![transaction]);
     }
     chain.settle(Vec::new(), &by(&[0, 2]));
     let held = |name: &str, at| {
@@ -212,10 +205,6 @@ fn a_key_that_was_deleted_before_it_was_ever_there_is_proven_absent_for_the_past
     assert_eq!(proven.entries, Vec::new());
 }
 
-fn chain_put(chain: &mut Chain, key: &str, value: &str) -> quipu_ledger::transaction::SignedTransaction {
-    chain.transaction(vec![put("default", key, value)])
-}
-
 /// Issue: at most 3 KiB with 1,000,000 keys.
 #[test]
 fn a_proof_among_a_million_keys_is_short() {
@@ -229,9 +218,9 @@ fn a_proof_among_a_million_keys_is_short() {
             chain.transaction(operations)
         });
         let transactions = transactions.collect();
-        chain.write(&next(&chain.tip, transactions_of(transactions)));
+        chain.append(transactions);
     }
-    let last = chain_put(&mut chain, "0500000", &"v".repeat(200));
+    let last = chain.transaction(vec![put("default", "0500000", &"v".repeat(200))]);
     chain.settle(vec![last], &by(&[0, 1]));
     let there = chain.prove(asked("default", b"0500000"), None, 1);
     let absent = chain.prove(asked("default", b"0500000x"), None, 1);

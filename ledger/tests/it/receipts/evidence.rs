@@ -23,6 +23,11 @@ fn guilty(chain: &Chain, lie: Misbehaviour) -> VerifiedEvidence {
     judged(chain, &Evidence::of_founder(lie)).unwrap()
 }
 
+/// The verdict on the accusation that the first leader has signed a false result.
+fn judged_result(chain: &Chain, proof: MisbehaviourProof) -> Result<VerifiedEvidence, EvidenceError> {
+    judged(chain, &Evidence::of_founder(Misbehaviour { by: Slot(0), proof }))
+}
+
 #[test]
 fn each_kind_of_lie_is_proven_and_said_in_words() {
     let mut chain = Chain::founded(1);
@@ -193,7 +198,7 @@ fn an_honest_node_has_nothing_to_fear() {
     let (mut one, mut other) = (Chain::founded(1), Chain::founded(1));
     other.tip = one.tip.clone();
     one.recover(0);
-    other.recover_asked_later(0);
+    other.recover_until(0, 70_000);
     let recoveries = [&one, &other].map(|chain| chain.store.block(Height(2)).unwrap().unwrap());
     assert_eq!(recoveries[0].header().term, recoveries[1].header().term);
     assert_ne!(recoveries[0].hash(), recoveries[1].hash());
@@ -211,18 +216,14 @@ fn an_honest_node_has_nothing_to_fear() {
     };
     mixed.said = true_there.said;
     mixed.path = true_there.path;
-    let lie = Misbehaviour {
-        by: Slot(0),
-        proof: MisbehaviourProof::Result(mixed),
-    };
-    assert!(judged(&chain, &Evidence::of_founder(lie)).is_err());
+    assert!(judged_result(&chain, MisbehaviourProof::Result(mixed)).is_err());
 }
 
 #[test]
 fn a_result_that_a_majority_certified_is_not_misbehaviour() {
     let mut chain = Chain::founded(1);
     let transaction = chain.transaction(vec![put("default", "greeting", "hello")]);
-    chain.write(&next(&chain.tip, transactions_of(vec![transaction])));
+    chain.append(vec![transaction]);
     let truth = chain.executed();
     let lie = false_result(&mut chain);
     let MisbehaviourProof::Result(result) = lie.proof else {
@@ -235,11 +236,7 @@ fn a_result_that_a_majority_certified_is_not_misbehaviour() {
     );
     let mut turned = result.clone();
     turned.said = SignedHeader::of(&chain.store.block(Height(4)).unwrap().unwrap()).unwrap();
-    let lie = Misbehaviour {
-        by: Slot(0),
-        proof: MisbehaviourProof::Result(turned),
-    };
-    let found = judged(&chain, &Evidence::of_founder(lie));
+    let found = judged_result(&chain, MisbehaviourProof::Result(turned));
     assert!(
         matches!(found, Err(EvidenceError::NoLie(_) | EvidenceError::Chain(_))),
         "{found:?}"
@@ -247,14 +244,8 @@ fn a_result_that_a_majority_certified_is_not_misbehaviour() {
     // Too few have signed.
     let mut few = result;
     few.certified.certificate.signatures.pop();
-    let lie = Misbehaviour {
-        by: Slot(0),
-        proof: MisbehaviourProof::Result(few),
-    };
-    assert!(matches!(
-        judged(&chain, &Evidence::of_founder(lie)),
-        Err(EvidenceError::Chain(_))
-    ));
+    let found = judged_result(&chain, MisbehaviourProof::Result(few));
+    assert!(matches!(found, Err(EvidenceError::Chain(_))));
 }
 
 #[test]

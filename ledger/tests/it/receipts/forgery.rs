@@ -5,7 +5,7 @@ use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::merkle::InclusionProof;
 use quipu_ledger::certificate::CertificateError;
 use quipu_ledger::codec;
-use quipu_ledger::membership::{Membership, MembershipRecord};
+use quipu_ledger::membership::MembershipRecord;
 use quipu_ledger::quorum::QuorumError;
 use quipu_ledger::receipt::{
     MembershipAnchor, Receipt, ReceiptError, TrustedCheckpoint, VerifyPolicy, VoterSetProof, VoterSetTransition,
@@ -19,33 +19,24 @@ fn judged(chain: &Chain, receipt: &Receipt) -> Result<(), ReceiptError> {
     receipt.verify(&chain.genesis, &VerifyPolicy::default()).map(|_| ())
 }
 
-/// Whose key is not the one that the network knows.
-fn stolen(number: u32) -> quipu_crypto::key::SecretKey {
-    key(50 + u8::try_from(number).unwrap())
-}
-
 #[test]
 fn an_outsider_signs_in_vain() {
     // He certifies with keys of his own what the network never wrote.
     let mut forged = Chain::founded(1);
-    let own = vec![(0, false, stolen(0)), (1, false, stolen(1))];
+    let own = vec![(0, false, outsider_key(0)), (1, false, outsider_key(1))];
     let id = forged.put(&own);
     let refused = judged(&forged, &forged.receipt(id)).unwrap_err();
     let fault = CertificateError::Quorum(QuorumError::WrongSignature(Slot(0)));
     assert!(matches!(refused, ReceiptError::Certificate { fault: found, .. } if found == fault));
 
     // He brings his own nodes in, and approves that himself.
-    let mut taken_over = membership(3);
-    for (node, number) in taken_over.nodes.iter_mut().zip(0..) {
-        node.key = stolen(number).public();
-    }
     let mut forged = Chain::founded(1);
-    let mut request = forged.request(taken_over.clone());
+    let mut request = forged.request(taken_over());
     let hash = request.request.hash();
     for (approval, number) in request.approvals.iter_mut().zip(10..) {
-        approval.1 = stolen(number).sign(&hash);
+        approval.1 = outsider_key(number).sign(&hash);
     }
-    let both = [0, 1].map(|slot| [(slot, false, stolen(slot)), (slot, true, stolen(slot))]);
+    let both = [0, 1].map(|slot| [(slot, false, outsider_key(slot)), (slot, true, outsider_key(slot))]);
     let certificate = forged.begin_change(request, &both.concat());
     forged.end_change(&certificate);
     let id = forged.put(&own);
@@ -56,7 +47,7 @@ fn an_outsider_signs_in_vain() {
 
     // The organisations did approve it, but the former voters never signed.
     let mut forged = Chain::founded(1);
-    let request = forged.request(taken_over);
+    let request = forged.request(taken_over());
     let certificate = forged.begin_change(request, &own);
     forged.end_change(&certificate);
     let id = forged.put(&own);
@@ -70,12 +61,9 @@ fn a_receipt_cannot_replace_the_voters_of_block_0() {
     let mut honest = Chain::founded(1);
     honest.put(&by(&[0, 1]));
     let trusted = honest.tip.header();
-    let mut own = membership(3);
-    for (node, number) in own.nodes.iter_mut().zip(0..) {
-        node.key = stolen(number).public();
-    }
+    let own = taken_over();
     let mut forged = Chain::founded(1);
-    let id = forged.put(&vec![(0, false, stolen(0)), (1, false, stolen(1))]);
+    let id = forged.put(&vec![(0, false, outsider_key(0)), (1, false, outsider_key(1))]);
     let mut receipt = forged.receipt(id);
     receipt.certification.certified.footing.path.clear();
     let roll = VoterSetProof {
@@ -137,13 +125,10 @@ fn a_certificate_of_one_change_decides_no_other() {
 /// forger writes the end of the change before that one again, at the height of the last.
 #[test]
 fn signatures_count_under_no_membership_but_the_one_that_they_were_given_under() {
-    let mut five: Membership = with_newcomer(3);
-    five.nodes.extend([4, 5].map(|slot| node(slot, &node_key(slot))));
-    five.next_slot = Slot(6);
     let mut honest = Chain::founded(1);
     honest.change(with_newcomer(3), &by(&[0, 1]));
     let earlier = honest.put(&by(&[0, 1]));
-    honest.change(five, &by(&[0, 1, 3]));
+    honest.change(with_nodes(&[0, 1, 3, 4, 5]), &by(&[0, 1, 3]));
     let in_force = honest.tip.id().height;
     let id = honest.put(&by(&[0, 1]));
     let mut receipt = honest.receipt(id);

@@ -95,7 +95,7 @@ fn a_receipt_from_a_block_of_a_thousand_is_short() {
     assert!(near <= 1400 && far <= 2048, "{near}, {far}");
 }
 
-const NEWEST: ReceiptOptions = ReceiptOptions {
+pub const NEWEST: ReceiptOptions = ReceiptOptions {
     newest: true,
     since: None,
 };
@@ -165,10 +165,8 @@ fn receipts_stay_true_while_all_nodes_are_replaced() {
     chain.change(with_newcomer(3), &by(&[0, 1]));
     let second = chain.put(&by(&[0, 3]));
     // The leader leaves as well, and so does the last founder.
-    let mut others = with_newcomer(5);
-    others.nodes = [3, 4, 5].map(|slot| node(slot, &node_key(slot))).to_vec();
     let both = vec![(0, true, node_key(0)), (3, false, node_key(3)), (4, false, node_key(4))];
-    chain.change(others, &both);
+    chain.change(with_nodes(&[3, 4, 5]), &both);
     chain.write(&opening(&chain.tip, Term(2), 4, &[4, 5]));
     let third = chain.put(&by(&[4, 5]));
     let proven = |receipt: &Receipt| receipt.verify(&chain.genesis, &VerifyPolicy::default()).unwrap();

@@ -56,7 +56,7 @@ impl Forger {
         if self.has == Some(slot) {
             node_key(slot)
         } else {
-            key(50 + u8::try_from(slot).unwrap())
+            outsider_key(slot)
         }
     }
 

@@ -50,9 +50,7 @@ fn replace_founders(chain: &mut Chain) {
         vec![(0, true, node_key(0)), (3, false, node_key(3)), (4, false, node_key(4))],
     ];
     for (slots, signers) in slots.iter().zip(signers) {
-        let mut membership = with_newcomer(slots[2]);
-        membership.nodes = slots.iter().map(|slot| node(*slot, &node_key(*slot))).collect();
-        chain.change(membership, &signers);
+        chain.change(with_nodes(slots), &signers);
     }
     chain.write(&opening(&chain.tip, Term(2), 4, &[4, 5]));
 }
@@ -138,9 +136,7 @@ fn former_voters_cannot_deceive_a_verifier_that_knows_a_later_block() {
 #[test]
 fn a_minority_appoints_no_voters() {
     let mut forged = Chain::founded(1);
-    let mut own = with_newcomer(7);
-    own.nodes = [0, 6, 7].map(|slot| node(slot, &node_key(slot))).to_vec();
-    forged.change(own, &by(&[0, 6, 7]));
+    forged.change(with_nodes(&[0, 6, 7]), &by(&[0, 6, 7]));
     let invented = forged.put(&by(&[0, 6, 7]));
     let receipt = forged.receipt(invented);
     let refused = judged(&forged, &receipt).unwrap_err();
@@ -168,12 +164,9 @@ fn no_step_leads_over_a_recovery() {
     let early = chain.put(&by(&[0, 1]));
     // A change that was completed, and one that was not.
     chain.change(with_newcomer(3), &by(&[0, 1]));
-    let joint = chain.tip.begin_change(chain.request(with_newcomer(4)));
-    chain.write(&next(&chain.tip, membership_of(joint)));
+    chain.enter_joint(chain.request(with_newcomer(4)));
     chain.recover(0);
-    let mut back = with_newcomer(5);
-    back.nodes = [0, 1, 5].map(|slot| node(slot, &node_key(slot))).to_vec();
-    chain.change(back, &by(&[0, 1]));
+    chain.change(with_nodes(&[0, 1, 5]), &by(&[0, 1]));
     let id = chain.put(&by(&[0, 1]));
     for id in [early, id] {
         let receipt = chain.reaching(id, NEWEST);
@@ -213,17 +206,14 @@ fn an_unsigned_term_cannot_hide_a_recovery() {
     let mut chain = Chain::founded(1);
     (0..5).for_each(|_| chain.idle());
     chain.recover(0);
-    let mut back = with_newcomer(5);
-    back.nodes = [0, 1, 5].map(|slot| node(slot, &node_key(slot))).to_vec();
-    chain.change(back, &by(&[0, 1]));
+    chain.change(with_nodes(&[0, 1, 5]), &by(&[0, 1]));
     let id = chain.put(&by(&[0, 1]));
     let mut hiding = chain.receipt(id);
     assert_eq!(judged(&chain, &hiding), Ok(1));
 
     let mut forged = Chain::founded(1);
     forged.write(&opening(&forged.tip, Term(1 << 40), 1, &[1]));
-    let joint = forged.tip.begin_change(forged.request(membership(3)));
-    forged.write(&next(&forged.tip, membership_of(joint)));
+    forged.enter_joint(forged.request(membership(3)));
     forged.recover(0);
     let invented = forged.put(&by(&[0]));
     let begun = forged.receipt(invented).certification.steps.remove(0);
@@ -238,9 +228,7 @@ fn an_unsigned_term_cannot_hide_a_recovery() {
 fn evidence_stays_short_after_a_recovery() {
     let mut chain = Chain::founded(1);
     chain.recover(0);
-    let mut back = with_newcomer(5);
-    back.nodes = [0, 1, 5].map(|slot| node(slot, &node_key(slot))).to_vec();
-    chain.change(back, &by(&[0, 1]));
+    chain.change(with_nodes(&[0, 1, 5]), &by(&[0, 1]));
     for number in 1..10 {
         chain.change(with_member(chain.tip.membership(), number), &by(&[0, 1]));
     }
@@ -258,12 +246,7 @@ fn evidence_stays_short_after_a_recovery() {
 /// the majority that they would have had.
 #[test]
 fn a_node_that_never_joined_cannot_certify_blocks() {
-    let begin = |chain: &mut Chain| {
-        let mut own = with_newcomer(9);
-        own.nodes = [0, 8, 9].map(|slot| node(slot, &node_key(slot))).to_vec();
-        let joint = chain.tip.begin_change(chain.request(own));
-        chain.write(&next(&chain.tip, membership_of(joint)));
-    };
+    let begin = |chain: &mut Chain| chain.enter_joint(chain.request(with_nodes(&[0, 8, 9])));
     let mut recovered = Chain::founded(1);
     begin(&mut recovered);
     recovered.recover(0);
@@ -290,8 +273,7 @@ fn a_change_does_not_end_before_it_is_decided() {
     let decided = footing(&honest, certificate.height);
 
     let mut hasty = Chain::founded(1);
-    let joint = hasty.tip.begin_change(hasty.request(with_newcomer(3)));
-    hasty.write(&next(&hasty.tip, membership_of(joint)));
+    hasty.enter_joint(hasty.request(with_newcomer(3)));
     hasty.end_change(&certificate);
     let end = hasty.tip.id().height;
     hasty.recover(3);

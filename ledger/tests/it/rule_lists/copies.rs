@@ -6,12 +6,11 @@ use quipu_fixtures::linked::{Ledger, rule, set_rules};
 use quipu_ledger::operation::Version;
 use quipu_ledger::recorded::ChainContext;
 use quipu_ledger::result::Outcome;
-use quipu_ledger::transfer;
-use quipu_ledger::verify::VerifyOptions;
 use quipu_testkit::by_tier;
 
 use super::{FAILED, PASS, ledger};
 use crate::fixture::put;
+use crate::fixture::raw::verify_export;
 use crate::generated::names::*;
 use crate::linked::copies::assert_copies_continue;
 use crate::payments::assert_verifiers_agree;
@@ -90,12 +89,7 @@ fn both_verifiers_name_a_write_that_the_voters_applied_against_a_rule() {
         let chain = &mut ledger.chain;
         let id = chain.blocks[chain.height()].transactions()[0].id().to_string();
         chain.finish();
-        let report = transfer::verify(
-            (chain.export().as_slice(), 0),
-            &chain.blocks[0],
-            VerifyOptions::default(),
-            &mut |_| (),
-        );
+        let report = verify_export(&chain.export(), &chain.blocks[0]);
         let finding = report.unwrap().findings.remove(0).detail;
         for text in [finding].into_iter().chain(has_python().then(|| verify(chain, 3))) {
             assert!(

@@ -49,9 +49,7 @@ fn assert_continues<T: PartialEq + std::fmt::Debug, C>(
 
 #[test]
 fn histories_scans_and_proofs_from_a_slow_archive_end_early_and_continue() {
-    let dir = tempfile::tempdir().unwrap();
-    let filled = fill_to(dir.path(), LAST, LAST);
-    let store = Store::open_with(dir.path(), &small_store()).unwrap();
+    let (_dir, store, filled) = filled_store(LAST, LAST);
     certify(&store, &filled, LAST);
     let at = Height(30);
     assert!(store.prune(LAST).unwrap() > at);

@@ -25,15 +25,29 @@ fn found_out(liar: &dyn Peer) -> InvalidSyncData {
         panic!("it was believed")
     };
     arrival.forget_pending();
-    let arrival = newcomer.fetch(&own, arrival, &Honest);
-    newcomer.install(own, arrival.unwrap_or_else(|(_, deceit)| panic!("{deceit}")));
-    let store = newcomer.store();
-    close_gap(&store, &Honest).unwrap();
+    let store = newcomer.complete(own, arrival, &Honest);
+    close_gap(&store);
     assert_equal(&store, &ALL);
     store.flush().unwrap();
     drop(store);
     assert_sound(&newcomer.data());
     deceit
+}
+
+/// A peer that changes its manifest before it signs it.
+struct FalseManifest(fn(&mut SnapshotManifest));
+
+impl Peer for FalseManifest {
+    fn manifest(&self, honest: SignedManifest) -> SignedManifest {
+        let mut manifest = honest.manifest;
+        (self.0)(&mut manifest);
+        manifest.sign(&self.key())
+    }
+}
+
+/// Makes a manifest say that its image is of the block at `height`.
+fn claim(manifest: &mut SnapshotManifest, height: u64) {
+    (manifest.height, manifest.block) = (Height(height), block(height));
 }
 
 #[test]
@@ -79,50 +93,31 @@ fn a_manifest_of_another_state_is_found_by_the_digest_that_a_header_names() {
 
 #[test]
 fn nothing_of_a_state_that_a_header_refutes_stays_behind() {
-    /// Says that its image is of an earlier block, whose result a header names.
-    struct Liar;
-    impl Peer for Liar {
-        fn manifest(&self, honest: SignedManifest) -> SignedManifest {
-            let mut manifest = honest.manifest;
-            (manifest.height, manifest.block) = (Height(203), block(203));
-            manifest.sign(&self.key())
-        }
-    }
-    assert_eq!(found_out(&Liar), InvalidSyncData::State(Height(203)));
+    // It says that its image is of an earlier block, whose result a header names.
+    let liar = FalseManifest(|manifest| claim(manifest, 203));
+    assert_eq!(found_out(&liar), InvalidSyncData::State(Height(203)));
 }
 
 #[test]
 fn a_false_journal_is_found_out_where_no_header_names_its_root() {
-    /// Leaves out the journal, or all but that, and says that its image is of this block.
-    struct Liar(u64, fn(&mut SnapshotManifest));
-    impl Peer for Liar {
-        fn manifest(&self, honest: SignedManifest) -> SignedManifest {
-            let mut manifest = honest.manifest;
-            (manifest.height, manifest.block) = (Height(self.0), block(self.0));
-            (self.1)(&mut manifest);
-            manifest.sign(&self.key())
-        }
-    }
-    let none = Liar(204, |image| {
+    // One peer leaves out the journal, and the other everything else.
+    let none = FalseManifest(|image| {
+        claim(image, 204);
         (image.chunks, image.journal) = (image.parts().0.to_vec(), 0);
     });
     assert_eq!(found_out(&none), InvalidSyncData::State(Height(204)));
-    let of_later = Liar(0, |image| image.chunks = image.parts().1.to_vec());
+    let of_later = FalseManifest(|image| {
+        claim(image, 0);
+        image.chunks = image.parts().1.to_vec();
+    });
     assert_eq!(found_out(&of_later), InvalidSyncData::State(Height::ZERO));
 }
 
 #[test]
 fn an_image_of_another_history_is_of_no_use_and_no_false_one() {
-    struct LeftBehind;
-    impl Peer for LeftBehind {
-        fn manifest(&self, honest: SignedManifest) -> SignedManifest {
-            let mut manifest = honest.manifest;
-            manifest.block = Hash::from_bytes([7; 32]);
-            manifest.sign(&self.key())
-        }
-    }
+    let left_behind = FalseManifest(|manifest| manifest.block = Hash::from_bytes([7; 32]));
     assert_eq!(
-        found_out(&LeftBehind),
+        found_out(&left_behind),
         InvalidSyncData::History(LAST.previous().unwrap())
     );
 }
@@ -137,16 +132,13 @@ fn a_copy_of_the_chain_exposes_a_false_manifest_and_its_signer() {
     type Change = fn(&mut SnapshotManifest);
     let newcomer = Newcomer::new();
     let store = newcomer.join();
-    close_gap(&store, &Honest).unwrap();
+    close_gap(&store);
     store.flush().unwrap();
-    let honest = StateSnapshot::take(&source().store)
-        .unwrap()
-        .unwrap()
-        .manifest()
-        .clone();
+    let manifest_of = |store: &Store| StateSnapshot::take(store).unwrap().unwrap().manifest().clone();
+    let honest = manifest_of(&source().store);
     assert_eq!(
-        StateSnapshot::take(&store).unwrap().unwrap().manifest(),
-        &honest,
+        manifest_of(&store),
+        honest,
         "a node that joined later offers the same manifest"
     );
     drop(store);
@@ -164,10 +156,7 @@ fn a_copy_of_the_chain_exposes_a_false_manifest_and_its_signer() {
     let lies: [(Change, u64); 3] = [
         (|manifest| manifest.chunks.clear(), last),
         (|manifest| manifest.records += 1, last),
-        (
-            |manifest| (manifest.height, manifest.block) = (Height(203), block(203)),
-            203,
-        ),
+        (|manifest| claim(manifest, 203), 203),
     ];
     for (lie, height) in lies {
         let SnapshotVerdict::False(guilty) = judged(lie, node_key(1)) else {
@@ -217,12 +206,7 @@ fn false_headers_are_refused_before_any_of_them_is_kept() {
     }
     let lies: [(Change, &str); 6] = [
         (|run| run.links[3].header[40] ^= 1, "previous hash"),
-        (
-            |run| {
-                run.links.remove(3);
-            },
-            "height",
-        ),
+        (|run| drop(run.links.remove(3)), "height"),
         (|run| run.links[3].signature = Some(Signature::EMPTY), "signature"),
         (|run| run.links[3].signature = None, "signature"),
         (|run| run.links.truncate(run.links.len() - 1), "for a different block"),
@@ -237,25 +221,17 @@ fn false_headers_are_refused_before_any_of_them_is_kept() {
 
 #[test]
 fn false_blocks_and_false_results_are_found_by_what_headers_say_of_them() {
-    struct Blocks;
-    impl Peer for Blocks {
+    struct Liar(fn(&mut [BackfillBlock]));
+    impl Peer for Liar {
         fn blocks(&self, mut honest: Vec<BackfillBlock>) -> Vec<BackfillBlock> {
-            let other = source().filled.blocks[3].encode();
-            honest[0].block = other;
+            (self.0)(&mut honest);
             honest
         }
     }
-    assert!(matches!(found_out(&Blocks), InvalidSyncData::Block { .. }));
-    struct Results;
-    impl Peer for Results {
-        fn blocks(&self, mut honest: Vec<BackfillBlock>) -> Vec<BackfillBlock> {
-            for outcome in honest.iter_mut().flat_map(|past| &mut past.outcomes) {
-                *outcome = Outcome::Applied;
-            }
-            honest
-        }
-    }
-    assert!(matches!(found_out(&Results), InvalidSyncData::Results { .. }));
+    let blocks = Liar(|blocks| blocks[0].block = source().filled.blocks[3].encode());
+    assert!(matches!(found_out(&blocks), InvalidSyncData::Block { .. }));
+    let results = Liar(|blocks| blocks.iter_mut().for_each(|past| past.outcomes.fill(Outcome::Applied)));
+    assert!(matches!(found_out(&results), InvalidSyncData::Results { .. }));
 }
 
 #[test]

@@ -7,11 +7,11 @@ use quipu_ledger::limits::{BLOCK_BATCH_BYTES, MAX_CHUNK_BYTES, MAX_MEMBERS};
 use quipu_ledger::membership::Member;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::snapshot::{CertifiedTip, Chunk};
-use quipu_ledger::state::{StateKey, StoredValue};
+use quipu_ledger::state::{StateKey, StoredRef};
 use quipu_ledger::store::StoreError;
 use quipu_ledger::store::schema::{encode_state_value, height_key, meta};
 
-use super::chain::{Chain, by, with_newcomer};
+use super::chain::{Chain, with_newcomer};
 use super::*;
 use crate::fixture::raw::{delete_record, open_db};
 use crate::generated::names::prefix_query;
@@ -49,7 +49,7 @@ fn a_new_node_has_the_state_at_once_and_the_rest_of_the_chain_in_the_end() {
     assert!(store.block(Height(0)).unwrap().is_some() && store.block(from).unwrap().is_some());
     assert_eq!(store.to_restore(Height(5)), None, "it is not damage");
 
-    close_gap(&store, &Honest).unwrap();
+    close_gap(&store);
     assert_eq!(store.gap(), None);
     assert_equal(&store, &ALL);
     store.flush().unwrap();
@@ -98,24 +98,9 @@ fn after_every_interruption_it_goes_on_with_what_is_there() {
     let arrival = newcomer.killed(whole, &own);
     assert_eq!(own.tip().height, Height(0), "the old store is as it was");
     assert_eq!(arrival.wanted().unwrap(), NextFetch::Nothing);
-    let arrival = newcomer.fetch(&own, arrival, &Honest);
-    newcomer.install(own, arrival.unwrap_or_else(|(_, deceit)| panic!("{deceit}")));
-    let store = newcomer.store();
-    close_gap(&store, &Honest).unwrap();
+    let store = newcomer.complete(own, arrival, &Honest);
+    close_gap(&store);
     assert_equal(&store, &ALL);
-}
-
-/// Changes a stored value below the eyes of the store.
-fn change(dir: &Path, family: Family, pick: impl Fn(&[u8]) -> bool) {
-    let database = open_db(dir);
-    let handle = database.cf_handle(family.name()).unwrap();
-    let records = database
-        .iterator_cf(handle, rocksdb::IteratorMode::Start)
-        .map(Result::unwrap);
-    let (key, mut value) = records.into_iter().find(|(key, _)| pick(key)).unwrap();
-    let last = value.len() - 1;
-    value[last] ^= 1;
-    database.put_cf(handle, key, value).unwrap();
 }
 
 #[test]
@@ -144,15 +129,13 @@ fn a_copy_with_a_gap_is_verified_as_far_as_it_goes_and_says_what_is_open() {
     ];
     for (family, pick, kind) in changes {
         let copy = raw::copy_of(&newcomer.data());
-        change(copy.path(), family, pick);
+        raw::flip_first(copy.path(), family, pick);
         let found = report(copy.path());
         assert_eq!(found.findings.first().map(|first| first.kind), Some(kind), "{family:?}");
     }
     // A body that the copy should have.
     let copy = raw::copy_of(&newcomer.data());
-    let database = open_db(copy.path());
-    delete_record(&database, Family::Bodies, height_key(above));
-    drop(database);
+    delete_record(&open_db(copy.path()), Family::Bodies, height_key(above));
     assert_eq!(report(copy.path()).findings[0].kind, "truncated");
 }
 
@@ -201,7 +184,7 @@ fn a_node_that_was_away_keeps_what_it_has_executed() {
     let store = newcomer.join();
     assert_eq!(store.gap().map(|gap| gap.first), Some(Height(51)));
     assert!(store.block(Height(50)).unwrap().is_some() && store.block(Height(51)).is_err());
-    close_gap(&store, &Honest).unwrap();
+    close_gap(&store);
     assert_equal(&store, &ALL);
 }
 
@@ -241,17 +224,9 @@ fn a_download_is_not_resumed_after_its_node_was_recreated() {
     assert_eq!(newcomer.arrival(&anew).tip(), anew.tip());
 }
 
-/// The chain up to some height, with which another one has not come further.
-fn laggard(executed: u64) -> (TempDir, Store, Filled) {
-    let dir = tempfile::tempdir().unwrap();
-    let filled = fill_to(dir.path(), Height(executed), Height(100));
-    let store = Store::open_with(dir.path(), &small_store()).unwrap();
-    (dir, store, filled)
-}
-
 #[test]
 fn an_image_of_a_node_that_lags_is_no_step_back_behind_what_is_committed() {
-    let (_dir, store, filled) = laggard(60);
+    let (_dir, store, filled) = filled_store(Height(60), Height(100));
     certify(&store, &filled, Height(70));
     let newcomer = Newcomer::new();
     with_blocks(&newcomer, 50, &filled.blocks[1..=90]);
@@ -298,13 +273,8 @@ fn chunks(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Vec<Vec<u8>> {
 #[test]
 fn a_chunk_of_the_smallest_records_is_no_longer_than_one_may_be() {
     let namespace = Namespace::new("d").unwrap();
-    let value = encode_state_value(
-        StoredValue {
-            version: Version::default(),
-            value: Vec::new(),
-        }
-        .as_ref(),
-    );
+    let version = Version::default();
+    let value = encode_state_value(StoredRef { version, value: &[] });
     let mut chunk = Chunk::default();
     for number in 0_u32.. {
         let key = StateKey::new(&namespace, &number.to_be_bytes());
@@ -324,11 +294,9 @@ fn images_of_nearby_states_have_most_chunks_in_common() {
     let namespace = Namespace::new("default").unwrap();
     let record = |number: u32, value: &[u8]| {
         let key = StateKey::new(&namespace, format!("key{number:06}").as_bytes());
-        let stored = StoredValue {
-            version: Version::default(),
-            value: value.to_vec(),
-        };
-        (key.as_bytes().to_vec(), encode_state_value(stored.as_ref()))
+        let version = Version::default();
+        let stored = encode_state_value(StoredRef { version, value });
+        (key.as_bytes().to_vec(), stored)
     };
     let mut records: BTreeMap<_, _> = (0..40_000).map(|number| record(number * 2, &[7; 500])).collect();
     let before = chunks(&records);
@@ -392,6 +360,6 @@ fn backfill_corrects_the_position_of_a_transaction_that_was_sent_again_meanwhile
     let position = |store: &Store| store.view().unwrap().transaction(old.id()).unwrap().unwrap().version;
     assert_eq!(position(&store).height, LAST.next());
 
-    close_gap(&store, &Honest).unwrap();
+    close_gap(&store);
     assert_eq!(position(&store), position(&source().store));
 }

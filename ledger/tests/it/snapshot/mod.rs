@@ -34,12 +34,18 @@ struct Source {
     filled: Filled,
 }
 
+/// A store with the blocks up to `last`, of which it has executed those up to `executed`.
+fn filled_store(executed: Height, last: Height) -> (TempDir, Store, Filled) {
+    let dir = tempfile::tempdir().unwrap();
+    let filled = fill_to(dir.path(), executed, last);
+    let store = Store::open_with(dir.path(), &small_store()).unwrap();
+    (dir, store, filled)
+}
+
 fn source() -> &'static Source {
     static SOURCE: OnceLock<Source> = OnceLock::new();
     SOURCE.get_or_init(|| {
-        let dir = tempfile::tempdir().unwrap();
-        let filled = fill_to(dir.path(), LAST, LAST);
-        let store = Store::open_with(dir.path(), &small_store()).unwrap();
+        let (dir, store, filled) = filled_store(LAST, LAST);
         for height in [40, 41, 90, 150, LAST.get()] {
             certify(&store, &filled, Height(height));
         }
@@ -53,8 +59,7 @@ fn source() -> &'static Source {
 
 fn certify(store: &Store, filled: &Filled, height: Height) {
     let header = filled.blocks[usize::try_from(height.get()).unwrap()].header();
-    let signers = [(0, false, node_key(0)), (2, false, node_key(2))];
-    let certified = LogChange::Certify(certificate(header, header.term, &signers));
+    let certified = LogChange::Certify(certificate(header, header.term, &by(&[0, 2])));
     store.write_log(&[certified], false).unwrap();
 }
 
@@ -160,19 +165,22 @@ impl Newcomer {
         }
     }
 
-    fn install(&self, own: Store, arrival: SnapshotDownload) {
+    /// Completes a download from a peer that must be honest, and opens the store that replaces `own`.
+    fn complete(&self, own: Store, arrival: SnapshotDownload, peer: &dyn Peer) -> Store {
+        let arrival = self.fetch(&own, arrival, peer);
+        let arrival = arrival.unwrap_or_else(|(_, deceit)| panic!("{deceit}"));
         arrival.install(own, &self.data(), &["incarnation.toml"]).unwrap();
         assert!(!self.dir.path().join("arrival").exists());
         let beside = std::fs::read_to_string(self.data().join("incarnation.toml"));
         assert_eq!(beside.unwrap(), "mine");
+        self.store()
     }
 
     /// Brings it up with an honest peer's help.
     fn join(&self) -> Store {
         let own = self.store();
-        let arrival = self.fetch(&own, self.arrival(&own), &Honest);
-        self.install(own, arrival.unwrap_or_else(|(_, deceit)| panic!("{deceit}")));
-        self.store()
+        let arrival = self.arrival(&own);
+        self.complete(own, arrival, &Honest)
     }
 }
 
@@ -196,13 +204,13 @@ fn give(arrival: &mut SnapshotDownload, wanted: &NextFetch, peer: &dyn Peer) -> 
     }
 }
 
-/// Closes the gap with what `peer` sends.
-fn close_gap(store: &Store, peer: &dyn Peer) -> Result<(), StateSyncError> {
+/// Closes the gap with the blocks of the source.
+fn close_gap(store: &Store) {
     let mut past = Backfill::new(store.clone());
     while let Some((first, last)) = past.wanted() {
-        past.add(peer.blocks(source().store.backfill_blocks(first, last, 30_000).unwrap()))?;
+        let blocks = source().store.backfill_blocks(first, last, 30_000).unwrap();
+        past.add(blocks).unwrap();
     }
-    Ok(())
 }
 
 /// Asserts that `store` has the same records as the source, except for digests that no peer can supply.

@@ -17,9 +17,8 @@ impl Peer for Pruned {
 fn of_a_node_that_prunes_all_it_may_another_one_is_made_also_after_a_long_silence() {
     // Wherever the last body that stays stands between those heights whose results headers name.
     for (last, silence) in [(208, false), (198, false), (188, false), (208, true)] {
-        let (dir, last) = (tempfile::tempdir().unwrap(), Height(last));
-        let filled = fill_to(dir.path(), last, last);
-        let store = Store::open_with(dir.path(), &small_store()).unwrap();
+        let last = Height(last);
+        let (_dir, store, filled) = filled_store(last, last);
         certify(&store, &filled, last);
         if silence {
             // Somebody was elected a day after the last transaction.
@@ -31,25 +30,21 @@ fn of_a_node_that_prunes_all_it_may_another_one_is_made_also_after_a_long_silenc
             let next = quipu_ledger::rules::seal(next, body, &node_key(0)).unwrap();
             store.write_log(&[LogChange::Append(next.clone())], true).unwrap();
             Executor::open(&store).unwrap().execute(&next).unwrap();
-            let signers = [(0, false, node_key(0)), (2, false, node_key(2))];
-            let certified = LogChange::Certify(certificate(next.header(), Term(9), &signers));
+            let certified = LogChange::Certify(certificate(next.header(), Term(9), &by(&[0, 2])));
             store.write_log(&[certified], true).unwrap();
         }
         assert!(store.prune(Height(u64::MAX)).unwrap() > Height(40));
         let newcomer = Newcomer::new();
         let own = newcomer.store();
         let pruned = Pruned(store);
-        let arrival = newcomer.fetch(&own, newcomer.arrival(&own), &pruned);
-        newcomer.install(own, arrival.unwrap_or_else(|(_, deceit)| panic!("{deceit}")));
-        assert_eq!(newcomer.store().tip(), pruned.0.tip());
+        let arrival = newcomer.arrival(&own);
+        assert_eq!(newcomer.complete(own, arrival, &pruned).tip(), pruned.0.tip());
     }
 }
 
 #[test]
 fn the_blocks_of_a_snapshot_are_not_pruned_while_it_is_offered() {
-    let dir = tempfile::tempdir().unwrap();
-    let filled = fill_to(dir.path(), Height(150), LAST);
-    let store = Store::open_with(dir.path(), &small_store()).unwrap();
+    let (_dir, store, filled) = filled_store(Height(150), LAST);
     let image = StateSnapshot::take(&store).unwrap().unwrap();
     let mut executor = Executor::open(&store).unwrap();
     for block in &filled.blocks[151..] {
@@ -63,9 +58,7 @@ fn the_blocks_of_a_snapshot_are_not_pruned_while_it_is_offered() {
 
 #[test]
 fn pruning_takes_old_transactions_and_leaves_the_rest_as_it_was() {
-    let dir = tempfile::tempdir().unwrap();
-    let filled = fill_to(dir.path(), LAST, LAST);
-    let store = Store::open_with(dir.path(), &small_store()).unwrap();
+    let (dir, store, filled) = filled_store(LAST, LAST);
     certify(&store, &filled, LAST);
     assert_eq!(store.prune(Height(30)).unwrap(), Height(30));
     // Whatever is asked for, what may still be remembered stays.

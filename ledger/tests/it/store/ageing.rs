@@ -1,20 +1,20 @@
 //! Stores that were flushed many times: their tables are compacted, they can be read with few open files, and a lack of
 //! file descriptors is never taken for damage.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::store::schema::Family;
-use quipu_ledger::store::{LogChange, OnDisk, Store, StoreError, StoreOptions, schema};
+use quipu_ledger::store::{LogChange, OnDisk, Store, StoreOptions, schema};
 use quipu_ledger::verify::{self, VerifyError, VerifyOptions, VerifyReport};
 use quipu_testkit::files::{edit, with_extension};
 
-use super::{open, small};
+use super::{all_blocks, listing, open, small};
 use crate::aged;
-use crate::fixture::raw::copy_of;
+use crate::fixture::raw::{copy_of, delete_record, put_record, tables_of};
 
 /// Whether this process has the hard limit of open files. If not, runs the test in a child process that has it.
 fn has_file_limit(limit: u32, test: &str) -> bool {
@@ -34,10 +34,6 @@ fn verify(dir: &Path, blocks: &[Block]) -> Result<VerifyReport, VerifyError> {
     verify::run(dir, &blocks[0], VerifyOptions::default(), &mut |_| ())
 }
 
-fn all_blocks(store: &Store) -> Result<Vec<Block>, StoreError> {
-    Ok(store.blocks(Height::ZERO, store.tip().height, usize::MAX)?.1)
-}
-
 fn wait_for_at_most(tables: usize, dir: &Path) {
     quipu_testkit::wait_until("the tables are merged", || aged::files(dir, "sst") <= tables);
 }
@@ -45,15 +41,6 @@ fn wait_for_at_most(tables: usize, dir: &Path) {
 /// Options that compact early, so that few tables are left waiting.
 fn eager() -> StoreOptions {
     StoreOptions { merge_at: 4, ..small() }
-}
-
-fn listing(dir: &Path) -> Vec<(std::ffi::OsString, Vec<u8>)> {
-    let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
-    let mut files: Vec<_> = entries
-        .map(|entry| (entry.file_name(), fs::read(entry.path()).unwrap()))
-        .collect();
-    files.sort();
-    files
 }
 
 #[test]
@@ -95,12 +82,7 @@ fn an_uncompacted_store_is_read_and_then_compacted_with_few_open_files() {
     assert_eq!((report.findings, report.height), (vec![], Height(281)));
     assert!(report.unchecked[0].contains("stray keys"));
     let exported = quipu_ledger::transfer::ExportSource::open(old.path()).unwrap();
-    assert!(
-        exported
-            .blocks()
-            .map(|block| block.unwrap().0)
-            .eq(blocks.iter().cloned())
-    );
+    assert!(Vec::from_iter(exported.blocks().map(|block| block.unwrap().0)) == blocks);
     drop(exported);
     assert!(listing(old.path()) == before, "reading changed the copy");
 
@@ -113,13 +95,11 @@ fn an_uncompacted_store_is_read_and_then_compacted_with_few_open_files() {
         (Family::Journal, 90_000, Some(b"extra"), "extra_record"),
     ] {
         let copy = copy_of(old.path());
-        let database = aged::raw(copy.path());
-        let (handle, key) = (database.cf_handle(family.name()).unwrap(), schema::index_key(number));
+        let key = schema::index_key(number);
         match value {
-            Some(value) => database.put_cf(handle, key, value).unwrap(),
-            None => database.delete_cf(handle, key).unwrap(),
+            Some(value) => put_record(&aged::raw(copy.path()), family, key, value),
+            None => delete_record(&aged::raw(copy.path()), family, key),
         }
-        drop(database);
         let findings = verify(copy.path(), &blocks).unwrap().findings;
         assert_eq!(
             findings.first().map(|first| first.kind),
@@ -141,12 +121,7 @@ fn compaction_goes_around_a_damaged_table_before_and_after_its_repair() {
     let dir = tempfile::tempdir().unwrap();
     let blocks = aged::chain(80, 10);
     drop(aged::write(dir.path(), &blocks[..6], usize::MAX, &eager()));
-    let tables = aged::raw(dir.path()).live_files().unwrap();
-    let table = tables
-        .iter()
-        .find(|table| table.column_family_name == "bodies")
-        .unwrap();
-    let table = dir.path().join(table.name.trim_start_matches('/'));
+    let table = tables_of(&aged::raw(dir.path()), Family::Bodies).remove(0);
     edit(&table, |bytes| bytes[200] ^= 1);
 
     // Executing needs the genesis, which is in the damaged table: only the log grows.

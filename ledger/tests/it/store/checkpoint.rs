@@ -9,7 +9,7 @@ use quipu_ledger::store::schema::{Family, PeerWatermarkRecord, SignedRecord, Vot
 use quipu_ledger::store::{Executor, LogChange, Store};
 
 use super::crash::{chain, number, tiny};
-use super::{append, assert_equal, create, execute};
+use super::{all_blocks, append, assert_equal, create, decoded, execute};
 use crate::model::Model;
 
 #[test]
@@ -49,8 +49,7 @@ fn a_copy_made_under_load_has_all_that_was_executed_and_nothing_in_parts() {
 
             let copy = Store::open_with(&copy, &tiny()).unwrap();
             let tip = number(copy.tip().height);
-            let (_, stored) = copy.blocks(Height(0), copy.tip().height, usize::MAX).unwrap();
-            assert_eq!(stored, blocks[..=tip]);
+            assert_eq!(all_blocks(&copy).unwrap(), blocks[..=tip]);
             let there = copy.view().unwrap().height();
             // No log has what was derived: without a flush it would be missing.
             assert!(there >= before, "executed to {before}, the copy only to {there}");
@@ -109,11 +108,7 @@ fn a_renewed_copy_has_promised_nothing_and_keeps_the_chain() {
         (Incarnation([8; 16]), Incarnation([5; 16]))
     );
     assert_eq!((renewed.tip, renewed.executed), (before.tip, Height(49)));
-    let keys: Vec<String> = copy
-        .records(Family::Meta)
-        .unwrap()
-        .map(|record| String::from_utf8(record.unwrap().0.into()).unwrap())
-        .collect();
+    let keys_of = |store| decoded(store, Family::Meta, |key, _| key.to_vec());
     let kept = [
         "commit",
         "executed",
@@ -124,7 +119,7 @@ fn a_renewed_copy_has_promised_nothing_and_keeps_the_chain() {
         "network",
         "vote",
     ];
-    assert_eq!(keys, kept);
+    assert_eq!(keys_of(&copy), kept.map(str::as_bytes));
     // The checkpoint records no vote, and its term is that of its tip.
     let vote = VoteRecord {
         term: tip.term,
@@ -132,10 +127,5 @@ fn a_renewed_copy_has_promised_nothing_and_keeps_the_chain() {
     };
     assert_eq!(copy.vote().unwrap(), vote);
     assert_eq!(store.starts().unwrap(), 4, "the store itself is as it was");
-    assert!(
-        store
-            .records(Family::Meta)
-            .unwrap()
-            .any(|record| record.unwrap().0.starts_with(meta::PROMISE))
-    );
+    assert!(keys_of(&store).iter().any(|key| key.starts_with(meta::PROMISE)));
 }

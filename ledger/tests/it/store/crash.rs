@@ -10,7 +10,7 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::store::{Executor, LogChange, OpenError, Store, StoreError, StoreOptions};
 
-use super::{append, assert_equal, create};
+use super::{all_blocks, append, assert_equal, create};
 use crate::model::{self, BlockPlan, Model, TransactionPlan};
 
 const DIR: &str = "QUIPU_TEST_STORE";
@@ -146,8 +146,7 @@ fn nothing_acknowledged_is_lost_and_what_is_derived_fits_together() {
         let store = Store::open_with(dir.path(), &tiny()).unwrap();
         let tip = number(store.tip().height);
         assert!(tip >= acknowledged, "lost from {} to {acknowledged}", tip + 1);
-        let (_, stored) = store.blocks(Height(0), store.tip().height, usize::MAX).unwrap();
-        assert_eq!(stored, blocks[..=tip]);
+        assert_eq!(all_blocks(&store).unwrap(), blocks[..=tip]);
         let executor = Executor::open(&store).unwrap();
         let executed = number(executor.executed().height);
         assert!(executed <= tip);
@@ -220,6 +219,5 @@ fn a_failed_write_poisons_and_what_came_before_it_is_safe() {
     let store = Store::open(dir.path()).unwrap();
     let tip = number(store.tip().height);
     assert!(tip >= durable);
-    let (_, stored) = store.blocks(Height(0), store.tip().height, usize::MAX).unwrap();
-    assert_eq!(stored, blocks[..=tip]);
+    assert_eq!(all_blocks(&store).unwrap(), blocks[..=tip]);
 }

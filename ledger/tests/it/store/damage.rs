@@ -34,9 +34,7 @@ fn damage(change: impl FnOnce(&rocksdb::DB)) -> BlockCorruption {
     let dir = tempfile::tempdir().unwrap();
     let blocks = chain();
     drop(with_log(dir.path(), &blocks));
-    let database = open_db(dir.path());
-    change(&database);
-    drop(database);
+    change(&open_db(dir.path()));
     let store = open(dir.path());
     assert_eq!(store.block(Height(2)).unwrap().as_ref(), Some(&blocks[2]));
     assert_eq!(store.block(Height(4)).unwrap().as_ref(), Some(&blocks[4]));
@@ -74,13 +72,9 @@ fn a_flipped_byte_anywhere_in_a_header_is_found() {
 
 #[test]
 fn a_missing_or_misplaced_record_is_found() {
-    let remove = |family: Family| {
-        move |database: &rocksdb::DB| {
-            delete_record(database, family, schema::height_key(Height(3)));
-        }
-    };
-    assert_eq!(damage(remove(Family::Bodies)), BlockCorruption::NoBody);
-    assert_eq!(damage(remove(Family::Headers)), BlockCorruption::NoHeader);
+    let remove = |family| damage(|database| delete_record(database, family, schema::height_key(Height(3))));
+    assert_eq!(remove(Family::Bodies), BlockCorruption::NoBody);
+    assert_eq!(remove(Family::Headers), BlockCorruption::NoHeader);
     let take = |family: Family| {
         move |database: &rocksdb::DB| {
             let other = get_record(database, family, schema::height_key(Height(2)));

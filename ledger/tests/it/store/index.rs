@@ -13,9 +13,9 @@ use quipu_ledger::store::{Executor, LogChange, Store};
 use tempfile::TempDir;
 
 use super::{append, create, open};
-use crate::chain::{Chain, by};
+use crate::chain::Chain;
 use crate::fixture::raw::copy_of;
-use crate::fixture::{delete, put};
+use crate::fixture::{by, delete, put};
 use crate::generated::names::prefix_query;
 
 const CACHE: &str = "journal.cache";

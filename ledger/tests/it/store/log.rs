@@ -136,20 +136,18 @@ fn a_block_that_does_not_follow_poisons_the_store() {
     let other = chain(&[true, false]);
     let lower_term = {
         let tip = ChainTip::genesis(&blocks[0]).unwrap();
-        let tip = tip.check(&fixture::opening(&tip, Term(5), 0, &[0])).unwrap();
+        let first = fixture::opening(&tip, Term(5), 0, &[0]);
+        let tip = tip.check(&first).unwrap();
         let body = fixture::transactions_of(Vec::new());
         let header = tip.next(Term(4), tip.header().time, Slot(0), tip.header().executed, &body);
-        let first = fixture::opening(&ChainTip::genesis(&blocks[0]).unwrap(), Term(5), 0, &[0]);
-        (
-            first,
-            quipu_ledger::rules::seal(header, body, &fixture::node_key(0)).unwrap(),
-        )
+        let second = quipu_ledger::rules::seal(header, body, &fixture::node_key(0)).unwrap();
+        vec![first, second]
     };
     let cases = [
         vec![blocks[2].clone()],
         vec![blocks[1].clone(), blocks[1].clone()],
         vec![blocks[1].clone(), blocks[2].clone(), other[3].clone()],
-        vec![lower_term.0, lower_term.1],
+        lower_term,
     ];
     for case in cases {
         let dir = tempfile::tempdir().unwrap();

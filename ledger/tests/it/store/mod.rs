@@ -14,7 +14,8 @@ mod reads;
 mod records;
 mod repair;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use model::Model;
 use quipu_crypto::id::{Height, Incarnation};
@@ -22,7 +23,7 @@ use quipu_ledger::block::Block;
 use quipu_ledger::execute::ExecutionProgress;
 use quipu_ledger::state::StateKey;
 use quipu_ledger::store::schema::Family;
-use quipu_ledger::store::{Executor, LogChange, Store, StoreOptions, schema};
+use quipu_ledger::store::{Executor, LogChange, Store, StoreError, StoreOptions, schema};
 
 /// Small enough that many tests run side by side.
 fn small() -> StoreOptions {
@@ -62,6 +63,20 @@ fn append(blocks: &[Block]) -> Vec<LogChange> {
     blocks.iter().cloned().map(LogChange::Append).collect()
 }
 
+/// Every block of the log.
+fn all_blocks(store: &Store) -> Result<Vec<Block>, StoreError> {
+    Ok(store.blocks(Height::ZERO, store.tip().height, usize::MAX)?.1)
+}
+
+/// The path, time of change and content of every file in `dir`.
+pub fn listing(dir: &Path) -> Vec<(PathBuf, SystemTime, Vec<u8>)> {
+    let describe = |path: PathBuf| {
+        let (modified, content) = (path.metadata().unwrap().modified(), std::fs::read(&path));
+        (path, modified.unwrap(), content.unwrap())
+    };
+    quipu_testkit::files::paths(dir).into_iter().map(describe).collect()
+}
+
 fn decoded<T>(store: &Store, family: Family, decode: impl Fn(&[u8], &[u8]) -> T) -> Vec<T> {
     let records = store.records(family).unwrap().map(Result::unwrap);
     records.map(|(key, value)| decode(&key, &value)).collect()
@@ -94,24 +109,13 @@ fn assert_equal(store: &Store, model: &Model) {
     let expected: Vec<_> = model.index.iter().map(|(id, version)| (*id, *version)).collect();
     assert_eq!(index, expected, "index");
 
-    let results: Vec<_> = store
-        .records(Family::Results)
-        .unwrap()
-        .zip(0..)
-        .map(|(found, height)| {
-            let (key, value) = found.unwrap();
-            assert_eq!(schema::decode_height_key(&key).unwrap(), Height(height));
-            let record = schema::decode_results_record(&value).unwrap();
-            (record.executed, record.outcomes)
-        })
-        .collect();
-    let expected: Vec<_> = model
-        .executed
-        .iter()
-        .copied()
-        .zip(model.outcomes.iter().cloned())
-        .collect();
-    assert_eq!(results, expected, "results");
+    let results = decoded(store, Family::Results, |key, value| {
+        let height = schema::decode_height_key(key).unwrap();
+        let record = schema::decode_results_record(value).unwrap();
+        (height, (record.executed, record.outcomes))
+    });
+    let records = model.executed.iter().copied().zip(model.outcomes.iter().cloned());
+    assert_eq!(results, Vec::from_iter((0..).map(Height).zip(records)), "results");
     assert_history(store, model);
 }
 

@@ -1,10 +1,7 @@
 //! Creating and opening a store: each failure has its own error, and a read-only open changes nothing.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::time::SystemTime;
 
 use quipu_crypto::id::{Incarnation, NetworkId};
 use quipu_ledger::block::Block;
@@ -12,27 +9,13 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{LogChange, OpenError, Store, StoreError};
 
-use super::{create, execute, open, with_log};
+use super::{create, execute, listing, open, with_log};
 use crate::fixture::put;
 use crate::fixture::raw::{copy_of, open_db, put_record};
 use crate::model::{self, BlockPlan};
 
 fn chain() -> (quipu_ledger::membership::Membership, Vec<Block>) {
     model::chain(&[BlockPlan::single(0, vec![put("default", "key", "value")])])
-}
-
-/// Name, size, time of change and content of every file.
-fn listing(dir: &Path) -> BTreeMap<String, (u64, SystemTime, Vec<u8>)> {
-    let entries = fs::read_dir(dir).unwrap();
-    entries
-        .map(|entry| {
-            let entry = entry.unwrap();
-            let about = entry.metadata().unwrap();
-            let content = fs::read(entry.path()).unwrap();
-            let name = entry.file_name().into_string().unwrap();
-            (name, (about.len(), about.modified().unwrap(), content))
-        })
-        .collect()
 }
 
 #[test]

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs, TransactionId};
 use quipu_ledger::block::ExecutionCommitment;
-use quipu_ledger::codec;
+use quipu_ledger::codec::{self, DecodeError};
 use quipu_ledger::execute::ReplayKey;
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::result::{Outcome, Reason};
@@ -13,46 +13,31 @@ use quipu_ledger::store::schema;
 use quipu_ledger::store::schema::{
     HeaderRecord, HistoryRecord, PeerWatermarkRecord, ResultsRecord, SignedRecord, VoteRecord,
 };
+use serde::Serialize;
 
 use crate::generated::names::version_at;
 
 /// What each decoder makes of `bytes`, encoded again: must be nothing or `bytes`.
 fn again(bytes: &[u8]) -> Vec<Option<Vec<u8>>> {
-    vec![
-        schema::decode_height_key(bytes)
-            .ok()
-            .map(|height| schema::height_key(height).to_vec()),
-        schema::decode_peer_watermark_key(bytes)
-            .ok()
-            .map(schema::peer_watermark_key),
-        schema::decode_header_record(bytes)
-            .ok()
-            .map(|record| codec::encode(&record)),
-        schema::decode_state_value(bytes)
-            .ok()
-            .map(|stored| schema::encode_state_value(stored.as_ref())),
-        schema::decode_results_record(bytes)
-            .ok()
-            .map(|record| codec::encode(&record)),
-        schema::decode_history_key(bytes)
-            .ok()
-            .map(|(key, version)| schema::history_key(&key, version)),
-        schema::decode_history_record(bytes)
-            .ok()
-            .map(|record| codec::encode(&record)),
-        schema::decode_position(bytes).ok().map(schema::encode_position),
-        schema::decode_id(bytes).ok().map(|id| id.0.as_bytes().to_vec()),
-        schema::decode_recent_key(bytes)
-            .ok()
-            .map(|entry| schema::recent_key(&entry).to_vec()),
-        schema::decode_incarnation(bytes)
-            .ok()
-            .map(|incarnation| incarnation.0.to_vec()),
-        schema::decode_frontier(bytes)
-            .ok()
-            .map(|frontier| codec::encode(&frontier)),
-        StateKey::from_bytes(bytes).ok().map(|key| key.as_bytes().to_vec()),
-    ]
+    fn encoded(decoded: Result<impl Serialize, DecodeError>) -> Result<Vec<u8>, DecodeError> {
+        decoded.map(|record| codec::encode(&record))
+    }
+    let results = [
+        schema::decode_height_key(bytes).map(|height| schema::height_key(height).to_vec()),
+        schema::decode_peer_watermark_key(bytes).map(schema::peer_watermark_key),
+        encoded(schema::decode_header_record(bytes)),
+        schema::decode_state_value(bytes).map(|stored| schema::encode_state_value(stored.as_ref())),
+        encoded(schema::decode_results_record(bytes)),
+        schema::decode_history_key(bytes).map(|(key, version)| schema::history_key(&key, version)),
+        encoded(schema::decode_history_record(bytes)),
+        schema::decode_position(bytes).map(schema::encode_position),
+        schema::decode_id(bytes).map(|id| id.0.as_bytes().to_vec()),
+        schema::decode_recent_key(bytes).map(|entry| schema::recent_key(&entry).to_vec()),
+        schema::decode_incarnation(bytes).map(|incarnation| incarnation.0.to_vec()),
+        encoded(schema::decode_frontier(bytes)),
+        StateKey::from_bytes(bytes).map(|key| key.as_bytes().to_vec()),
+    ];
+    results.map(Result::ok).into()
 }
 
 fn hash() -> impl Strategy<Value = Hash> {

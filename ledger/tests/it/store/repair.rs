@@ -1,7 +1,6 @@
 //! Block repair: a corrupt block is replaced only by a block with the same hash, and a corrupt tail is truncated above
 //! the executed height.
 
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,11 +9,12 @@ use quipu_crypto::id::Height;
 use quipu_ledger::block::Block;
 use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{BlockCorruption, LogChange, OnDisk, Store, StoreError, schema};
-use quipu_testkit::files::with_extension;
+use quipu_testkit::files::{edit, with_extension};
 use rocksdb::DB;
+use tempfile::TempDir;
 
-use super::{append, execute, open, with_log};
-use crate::fixture::raw::{change_record, delete_record, get_record, open_db};
+use super::{all_blocks, append, execute, open, with_log};
+use crate::fixture::raw::{change_record, delete_record, get_record, open_db, tables_of};
 use crate::fixture::{self, put};
 use crate::model::{self, BlockPlan};
 
@@ -24,20 +24,24 @@ fn chain(length: usize) -> Vec<Block> {
     model::chain(&(1..=8).map(plan).collect::<Vec<_>>()).1
 }
 
-fn stored(dir: &Path, blocks: &[Block]) {
-    let store = with_log(dir, blocks);
-    store.flush().unwrap();
+/// A closed store whose tables hold `blocks`.
+fn stored(blocks: &[Block]) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    with_log(dir.path(), blocks).flush().unwrap();
+    dir
+}
+
+/// The changes that write all of `blocks` back.
+fn restoring(blocks: &[Block]) -> Vec<LogChange> {
+    blocks.iter().cloned().map(LogChange::Restore).collect()
 }
 
 /// Restores what can be, until all is readable; answers with the heights, in the order in which they were.
 fn restore_all(store: &Store, blocks: &[Block]) -> Vec<u64> {
     let mut restored = Vec::new();
-    for height in 0..blocks.len() {
-        while store
-            .blocks(Height(height as u64), Height(height as u64), usize::MAX)
-            .is_err()
-        {
-            let (at, hash) = store.to_restore(Height(height as u64)).expect("the hash is known");
+    for height in (0..blocks.len() as u64).map(Height) {
+        while store.blocks(height, height, usize::MAX).is_err() {
+            let (at, hash) = store.to_restore(height).expect("the hash is known");
             let block = &blocks[at.get() as usize];
             assert_eq!(block.hash(), hash, "{at}");
             assert!(restored.len() < 100, "restored for ever: {restored:?}");
@@ -50,20 +54,16 @@ fn restore_all(store: &Store, blocks: &[Block]) -> Vec<u64> {
 
 /// What is restored after `damage` to the raw database of a chain.
 fn restored(damage: impl FnOnce(&DB)) -> Vec<u64> {
-    let dir = tempfile::tempdir().unwrap();
     let blocks = chain(1);
-    stored(dir.path(), &blocks);
-    let database = open_db(dir.path());
-    damage(&database);
-    drop(database);
+    let dir = stored(&blocks);
+    damage(&open_db(dir.path()));
     let store = open(dir.path());
     let tip = store.tip();
     let restored = restore_all(&store, &blocks);
     assert_eq!(store.tip(), tip, "the tip does not move");
     drop(store);
     let store = open(dir.path());
-    let (_, all) = store.blocks(Height(0), tip.height, usize::MAX).unwrap();
-    assert_eq!(all, blocks);
+    assert_eq!(all_blocks(&store).unwrap(), blocks);
     assert_eq!(store.to_restore(Height(3)), None);
     restored
 }
@@ -78,14 +78,10 @@ fn a_block_is_written_back_whatever_of_it_is_damaged() {
     assert_eq!(restored(body(0)), [0]);
     assert_eq!(restored(header(0)), [0]);
     assert_eq!(restored(body(9)), [9], "the tip");
-    assert_eq!(
-        restored(|database| delete_record(database, Family::Bodies, schema::height_key(Height(3)))),
-        [3]
-    );
-    assert_eq!(
-        restored(|database| delete_record(database, Family::Headers, schema::height_key(Height(3)))),
-        [3]
-    );
+    for family in [Family::Bodies, Family::Headers] {
+        let key = schema::height_key(Height(3));
+        assert_eq!(restored(|database| delete_record(database, family, key)), [3]);
+    }
     let both = |database: &DB| {
         header(3)(database);
         body(3)(database);
@@ -113,11 +109,8 @@ fn a_record_of_another_height_is_written_over() {
 /// A stale read: at a height stands a sound block of another branch.
 #[test]
 fn a_sound_block_that_does_not_belong_there_is_written_over() {
-    let dir = tempfile::tempdir().unwrap();
-    let (blocks, other) = (chain(1), chain(2));
-    stored(dir.path(), &blocks);
-    let elsewhere = tempfile::tempdir().unwrap();
-    stored(elsewhere.path(), &other);
+    let blocks = chain(1);
+    let (dir, elsewhere) = (stored(&blocks), stored(&chain(2)));
     let (database, stale) = (open_db(dir.path()), open_db(elsewhere.path()));
     for family in [Family::Headers, Family::Bodies] {
         let old = get_record(&stale, family, schema::height_key(Height(5)));
@@ -134,31 +127,24 @@ fn a_sound_block_that_does_not_belong_there_is_written_over() {
     assert_eq!(store.to_restore(Height(5)), Some((Height(5), blocks[5].hash())));
     assert_eq!(store.to_restore(Height(6)), Some((Height(5), blocks[5].hash())));
     assert_eq!(restore_all(&store, &blocks), [5]);
-    assert_eq!(store.blocks(Height(0), Height(9), usize::MAX).unwrap().1, blocks);
+    assert_eq!(all_blocks(&store).unwrap(), blocks);
 }
 
 #[test]
 fn only_the_block_that_the_chain_names_is_written_back() {
     let (blocks, other) = (chain(1), chain(2));
     for wrong in [&other[3], &other[9]] {
-        let dir = tempfile::tempdir().unwrap();
-        stored(dir.path(), &blocks);
+        let dir = stored(&blocks);
         let store = open(dir.path());
         let error = store.write_log(&[LogChange::Restore(wrong.clone())], true).unwrap_err();
         assert!(matches!(error, StoreError::NotRestorable { .. }), "{error}");
         assert!(store.poisoned().is_some());
         drop(store);
-        assert_eq!(
-            open(dir.path())
-                .block(wrong.header().height)
-                .unwrap()
-                .as_ref()
-                .map(Block::hash),
-            Some(blocks[wrong.header().height.get() as usize].hash())
-        );
+        let height = wrong.header().height;
+        let kept = open(dir.path()).block(height).unwrap().unwrap();
+        assert_eq!(kept.hash(), blocks[height.get() as usize].hash());
     }
-    let dir = tempfile::tempdir().unwrap();
-    stored(dir.path(), &blocks[..5]);
+    let dir = stored(&blocks[..5]);
     let error = open(dir.path())
         .write_log(&[LogChange::Restore(blocks[5].clone())], true)
         .unwrap_err();
@@ -170,9 +156,8 @@ fn only_the_block_that_the_chain_names_is_written_back() {
 
 #[test]
 fn block_0_is_written_back_for_its_network_where_no_header_names_it() {
-    let dir = tempfile::tempdir().unwrap();
     let blocks = chain(1);
-    stored(dir.path(), &blocks);
+    let dir = stored(&blocks);
     let database = open_db(dir.path());
     (0..=2).for_each(|height| change_record(&database, Family::Headers, height, |header| header[150] ^= 1));
     drop(database);
@@ -190,34 +175,22 @@ fn block_0_is_written_back_for_its_network_where_no_header_names_it() {
 
 /// The file that holds all of a family's records.
 fn file_of(dir: &Path, family: Family, extension: &str) -> PathBuf {
-    let database = open_db(dir);
-    let tables = database.live_files().unwrap();
-    let mut tables = tables.iter().filter(|file| file.column_family_name == family.name());
-    let table = tables.next().unwrap().name.trim_start_matches('/').to_owned();
-    assert!(tables.next().is_none());
-    drop(database);
+    let mut tables = tables_of(&open_db(dir), family);
+    assert_eq!(tables.len(), 1);
     if extension == "sst" {
-        return dir.join(table);
+        return tables.remove(0);
     }
     with_extension(dir, extension).remove(0)
-}
-
-fn flip(path: &Path, at: u64) {
-    let file = std::fs::File::options().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, at).unwrap();
-    file.write_all_at(&[byte[0] ^ 1], at).unwrap();
 }
 
 /// A bit rots on the disk itself: RocksDB's own checksum finds it. What is written back is read from then on.
 #[test]
 fn a_block_that_fails_the_database_checksum_is_restored() {
     for (length, extension) in [(1, "sst"), (9_000, "blob")] {
-        let dir = tempfile::tempdir().unwrap();
         let blocks = chain(length);
-        stored(dir.path(), &blocks);
+        let dir = stored(&blocks);
         let file = file_of(dir.path(), Family::Bodies, extension);
-        flip(&file, 200);
+        edit(&file, |bytes| bytes[200] ^= 1);
         let store = open(dir.path());
         let error = (0..10).find_map(|height| store.block(Height(height)).err());
         let unreadable = |damage: &BlockCorruption| matches!(damage, BlockCorruption::Unreadable(_));
@@ -228,23 +201,21 @@ fn a_block_that_fails_the_database_checksum_is_restored() {
         assert!(!restore_all(&store, &blocks).is_empty());
         // Many tables that overlap with the damaged one: were they merged, every write would fail from then on.
         for _ in 0..8 {
-            let again = blocks.iter().cloned().map(LogChange::Restore).collect::<Vec<_>>();
-            store.write_log(&again, true).unwrap();
+            store.write_log(&restoring(&blocks), true).unwrap();
             store.flush().unwrap();
         }
         std::thread::sleep(Duration::from_millis(500));
         store.write_log(&[LogChange::CommitHint(Height(1))], true).unwrap();
         drop(store);
         let store = open(dir.path());
-        assert_eq!(store.blocks(Height(0), Height(9), usize::MAX).unwrap().1, blocks);
+        assert_eq!(all_blocks(&store).unwrap(), blocks);
     }
 }
 
 #[test]
 fn corruption_behind_the_caches_is_found_on_the_disk() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let blocks = chain(1);
-    stored(dir.path(), &blocks);
+    let (dir, scratch) = (stored(&blocks), tempfile::tempdir().unwrap());
     let file = file_of(dir.path(), Family::Bodies, "sst");
     let store = open(dir.path());
     let looked = || {
@@ -253,25 +224,16 @@ fn corruption_behind_the_caches_is_found_on_the_disk() {
         blocks.iter().map(look).collect::<Vec<_>>()
     };
     assert!(looked().iter().all(|found| matches!(found, Ok(OnDisk::Sound(_)))));
-    assert_eq!(store.blocks(Height(0), Height(9), usize::MAX).unwrap().1, blocks);
-    flip(&file, 200);
-    assert_eq!(
-        store.blocks(Height(0), Height(9), usize::MAX).unwrap().1,
-        blocks,
-        "from the cache"
-    );
+    assert_eq!(all_blocks(&store).unwrap(), blocks);
+    edit(&file, |bytes| bytes[200] ^= 1);
+    assert_eq!(all_blocks(&store).unwrap(), blocks, "from the cache");
     assert!(
         looked()
             .iter()
             .any(|found| matches!(found, Err(StoreError::DamagedBlock { .. })))
     );
     // What was written back lies in memory; once it is in tables the disk is sound again.
-    store
-        .write_log(
-            &blocks.iter().cloned().map(LogChange::Restore).collect::<Vec<_>>(),
-            true,
-        )
-        .unwrap();
+    store.write_log(&restoring(&blocks), true).unwrap();
     store.flush().unwrap();
     assert!(looked().iter().all(|found| matches!(found, Ok(OnDisk::Sound(_)))));
 }
@@ -279,11 +241,10 @@ fn corruption_behind_the_caches_is_found_on_the_disk() {
 /// During a flush, the database has recorded write-ahead logs that a reader of its tables does not see.
 #[test]
 fn the_disk_can_be_looked_at_while_much_is_written() {
-    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let blocks = chain(1);
-    stored(dir.path(), &blocks);
+    let (dir, scratch) = (stored(&blocks), tempfile::tempdir().unwrap());
     let store = open(dir.path());
-    let again: Vec<LogChange> = blocks.iter().cloned().map(LogChange::Restore).collect();
+    let again = restoring(&blocks);
     let (looks, count) = (AtomicUsize::new(0), quipu_testkit::by_tier(12, 40));
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -311,9 +272,8 @@ fn the_disk_can_be_looked_at_while_much_is_written() {
 #[test]
 fn a_log_that_ends_in_damaged_records_is_cut_behind_what_is_executed() {
     for first in [6_u64, 9] {
-        let dir = tempfile::tempdir().unwrap();
         let blocks = chain(1);
-        stored(dir.path(), &blocks);
+        let dir = stored(&blocks);
         assert!(!open(dir.path()).had_corrupt_tail());
         let database = open_db(dir.path());
         (first..=9).for_each(|height| change_record(&database, Family::Headers, height, |header| header[150] ^= 1));
@@ -327,7 +287,7 @@ fn a_log_that_ends_in_damaged_records_is_cut_behind_what_is_executed() {
         drop(store);
         let store = open(dir.path());
         assert!(!store.had_corrupt_tail());
-        assert_eq!(store.blocks(Height(0), Height(9), usize::MAX).unwrap().1, blocks);
+        assert_eq!(all_blocks(&store).unwrap(), blocks);
     }
 }
 
