@@ -22,12 +22,8 @@ use quipu_testkit::wait_for_async;
 
 use crate::governed::{Governor, WAIT, account, instruct, name, namespace, payment};
 use crate::operations::{wait_for, watched};
-use crate::processes::{Processes, put};
+use crate::processes::Processes;
 use crate::snapshot::{add, client_of, endpoint};
-
-fn node_key(network: &Processes, node: usize) -> SecretKey {
-    network.node_key(node)
-}
 
 /// Waits until the node in `slot` is connected to exactly these peers.
 async fn wait_for_peers(client: &Client, slot: Slot, peers: &[Slot]) {
@@ -86,7 +82,7 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     assert_eq!(response, Ok(ResponseBody::Rejected(rejection)));
 
     let endpoints = Vec::from_iter(network.genesis.membership().nodes.iter().map(Endpoint::from));
-    let peer = Client::new(endpoints.clone(), &node_key(&network, 0), ClientSettings::default()).unwrap();
+    let peer = Client::new(endpoints.clone(), &network.node_key(0), ClientSettings::default()).unwrap();
     let supply = async |request| {
         peer.call_node(slots[1], RequestBody::Supply(request), WAIT)
             .await
@@ -98,20 +94,14 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
 
     network.launch(2);
     for slot in slots {
-        wait_for_peers(
-            client,
-            slot,
-            &Vec::from_iter(slots.into_iter().filter(|peer| *peer != slot)),
-        )
-        .await;
+        let peers = Vec::from_iter(slots.into_iter().filter(|peer| *peer != slot));
+        wait_for_peers(client, slot, &peers).await;
     }
     let is_upgraded = AtomicBool::new(false);
     let writes = async {
         let mut after_upgrade = 0;
         while after_upgrade < 5 {
-            let response = client
-                .submit(&put(&governor.key, governor.network, "key", "value"), WAIT)
-                .await;
+            let response = client.submit(&network.put("key", "value"), WAIT).await;
             assert!(matches!(response, Ok(ResponseBody::Executed(_))), "{response:?}");
             after_upgrade += usize::from(is_upgraded.load(Ordering::Relaxed));
         }
@@ -149,11 +139,11 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     let headers = supply(SyncRequest::Headers { first }).await;
     assert!(matches!(headers, ResponseBody::Supply(SyncResponse::Headers(_))));
 
-    assert_fences(&endpoints[1], &node_key(&network, 0)).await;
+    assert_fences(&endpoints[1], &network.node_key(0)).await;
     network.kill(2);
     network.launch(2);
     wait_for_peers(client, slots[2], &slots[..2]).await;
-    assert_fences(&endpoints[2], &node_key(&network, 0)).await;
+    assert_fences(&endpoints[2], &network.node_key(0)).await;
     wait_for(admin[2], "/version", 200, version);
 
     // With this directory the node begins a state sync, and stays in it while it waits for a peer.
@@ -164,7 +154,7 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     assert!(joining.arriving.is_some() && joining.disk.free > 0, "{joining:?}");
     let levels = client.node_levels(slots[2], WAIT).await.unwrap().unwrap();
     assert_eq!((levels.chain, levels.highest), (Level::POLICIES, Level::HIGHEST));
-    assert_fences(&endpoints[2], &node_key(&network, 0)).await;
+    assert_fences(&endpoints[2], &network.node_key(0)).await;
     wait_for(admin[2], "/version", 200, r#""store_format":6"#);
 }
 
@@ -194,7 +184,7 @@ async fn a_stopped_learner_blocks_an_upgrade_and_a_later_one_joins_by_snapshot()
         Level::POLICIES
     );
     let endpoint = endpoint(slot, &file);
-    assert_fences(&endpoint, &node_key(&network, 0)).await;
+    assert_fences(&endpoint, &network.node_key(0)).await;
 
     // The newcomer has not executed these blocks, so a client that knows both nodes reads from the founder.
     let detail = ExtendedRequestBody::Detail {

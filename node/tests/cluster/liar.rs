@@ -20,7 +20,7 @@ use quipu_node::protocol::peer::{PeerFrame, encode_frame};
 use tokio::sync::{mpsc, watch};
 
 use crate::false_node::Respond;
-use crate::processes::{Processes, fetch_block, put};
+use crate::processes::{Processes, fetch_block};
 
 const WAIT: Duration = Duration::from_secs(10);
 
@@ -99,9 +99,8 @@ async fn a_node_that_signs_a_second_history_is_named_by_all_others_and_they_go_o
     let mut network = Processes::start(3);
     network.lies = true;
     let client = network.client();
-    let id = network.genesis.network_id();
     let leader = network.converged(&client).await[0].leader.unwrap();
-    let first = put(&network.client_key, id, "key", "first history");
+    let first = network.put("key", "first history");
     client.submit(&first, WAIT).await.unwrap();
     let own = block_by(&client, leader).await;
     let nodes = &network.genesis.membership().nodes;
@@ -125,7 +124,7 @@ async fn a_node_that_signs_a_second_history_is_named_by_all_others_and_they_go_o
         }
     };
     speak_as(&network, liar, &another(&own, &key), named).await;
-    let second = put(&network.client_key, id, "key", "the only history");
+    let second = network.put("key", "the only history");
     let answer = client.submit(&second, WAIT).await.unwrap();
     assert!(matches!(answer, ResponseBody::Executed(_)), "{answer:?}");
 

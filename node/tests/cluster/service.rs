@@ -154,13 +154,12 @@ async fn a_transaction_that_was_never_sent_is_impossible_after_its_expiry_on_an_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_replaying_never_reports_an_executed_transaction_as_pending() {
     let mut network = Processes::start(1);
-    let (key, id) = (network.client_key.clone(), network.genesis.network_id());
-    let transaction = put(&key, id, "key", "value");
+    let transaction = network.put("key", "value");
     let client = network.client();
     // A chain that takes a while to execute again, the transaction at its end.
     let mut load = tokio::task::JoinSet::new();
     for number in 0..by_tier(2_000, 10_000) {
-        let (client, filler) = (client.clone(), put(&key, id, &number.to_string(), "filler"));
+        let (client, filler) = (client.clone(), network.put(&number.to_string(), "filler"));
         load.spawn(async move { client.submit(&filler, DEADLINE).await.unwrap() });
     }
     load.join_all().await;

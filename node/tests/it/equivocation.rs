@@ -10,7 +10,7 @@ use quipu_fixtures::fixture::{transactions_of, vote_statement, votes_of};
 use quipu_ledger::block::{ExecutionCommitment, Header, Items};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::evidence::{Evidence, HaltProof, SignedHeader, VerifiedLocalClaim};
-use quipu_ledger::rules::{self, ChainTip};
+use quipu_ledger::rules::ChainTip;
 use quipu_ledger::transaction::SignedTransaction;
 use quipu_ledger::vote::SignatureEntry;
 use quipu_node::event_loop::peer_inbound::FrameRoute;
@@ -18,11 +18,13 @@ use quipu_node::limits::SMALL_BLOCK_BYTES;
 use quipu_node::protocol::block::{ChainBlock, to_wire};
 use quipu_node::protocol::peer::PeerFrame;
 
-use crate::certificates::{append_after, appending, bringing, certificate_by, certified, chain_to, signature_frame};
+use crate::certificates::{
+    append_after, appending, bringing, certificate_by, certified, chain_to, sealed_on, signature_frame,
+};
 use crate::cluster::Cluster;
 
 /// A network with a leader in the wrong hands, and the two others.
-fn three_with_a_liar() -> (Cluster, usize, [usize; 2]) {
+pub(crate) fn three_with_a_liar() -> (Cluster, usize, [usize; 2]) {
     let (mut cluster, liar) = Cluster::with_leader(3);
     cluster.put(liar, "key", "value");
     cluster.run(1_000);
@@ -42,9 +44,7 @@ fn block_of(
     let parent = tip.header();
     let time = parent.time.plus(number);
     let header = tip.next(parent.term, time, cluster.slot(leader), executed, &body);
-    let block = rules::seal(header, body, cluster.key(leader)).unwrap();
-    let next = Arc::new(tip.extend(&block).unwrap());
-    ChainBlock::new(block, next)
+    sealed_on(tip, header, body, cluster.key(leader))
 }
 
 fn idle_block(cluster: &Cluster, leader: usize, tip: &ChainTip, number: u64) -> ChainBlock {
@@ -83,8 +83,7 @@ fn kept_by(cluster: &Cluster, node: usize) -> Vec<String> {
 #[test]
 fn a_node_that_learns_of_a_certified_fork_halts_and_accuses_the_leader() {
     let (mut cluster, liar, [one, other]) = three_with_a_liar();
-    cluster.cut(liar, other);
-    cluster.cut(other, liar);
+    cluster.separate(liar, &[other]);
     let parent = cluster.chain_tip(other);
     let second = idle_block(&cluster, liar, &parent, 1);
     let end = Arc::clone(second.tip().unwrap());
@@ -181,12 +180,7 @@ fn a_forged_block_accuses_no_node() {
 /// All signatures in a message are checked in one batch, and each counts.
 #[test]
 fn a_block_needs_its_proposers_signature_and_those_of_all_senders() {
-    let mut cluster = Cluster::start(3);
-    cluster.lies = true;
-    let leader = cluster.run_until_leader();
-    let follower = (leader + 1) % 3;
-    cluster.put(leader, "key", "value");
-    cluster.run(1_000);
+    let (mut cluster, leader, [follower, _]) = three_with_a_liar();
     let (tip, store) = (cluster.chain_tip(leader), cluster.store(leader));
     let mut chain = (1..=tip.id().height.get()).map(|height| store.block(Height(height)).unwrap().unwrap());
     let sound = chain.find_map(|block| block.transactions().first().cloned()).unwrap();
@@ -235,17 +229,10 @@ fn a_voter_for_two_candidates_of_one_term_is_named() {
     let mut votes = vec![vote(liar), vote(candidate)];
     votes.sort_unstable_by_key(|vote| vote.slot);
     let body = votes_of(votes);
-    let parent = last.header();
-    let header = last.next(
-        term,
-        parent.time.plus(1),
-        cluster.slot(candidate),
-        parent.executed,
-        &body,
-    );
-    let block = rules::seal(header, body, cluster.key(candidate)).unwrap();
-    let next = Arc::new(last.extend(&block).unwrap());
-    cluster.shown(candidate, leader, appending(&last, ChainBlock::new(block, next)));
+    let (parent, proposer) = (last.header(), cluster.slot(candidate));
+    let header = last.next(term, parent.time.plus(1), proposer, parent.executed, &body);
+    let block = sealed_on(&last, header, body, cluster.key(candidate));
+    cluster.shown(candidate, leader, appending(&last, block));
     // The candidate had voted for the leader, too: it has a vote of its own in the block.
     let mut accused = [liar, candidate].map(|node| (cluster.slot(node), "two_votes"));
     accused.sort_unstable();
@@ -367,10 +354,8 @@ fn signing_another_block_in_another_term_is_not_equivocation() {
     let (follower, majority) = (others[0], &others[1..]);
     cluster.run(1_000);
     cluster.put(former, "key", "value");
-    for (one, other) in majority.iter().flat_map(|node| [(former, *node), (follower, *node)]) {
-        cluster.cut(one, other);
-        cluster.cut(other, one);
-    }
+    cluster.separate(former, majority);
+    cluster.separate(follower, majority);
     // It has just had a block signed, so it asks for the second one only: a height that the others do not reach before
     // the two are back.
     for pause in [0, 30] {

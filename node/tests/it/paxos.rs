@@ -6,10 +6,11 @@ use quipu_consensus::message::{Message, VoteResponse, VoteSignature};
 use quipu_consensus::paxos_message::PaxosMessage;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height};
+use quipu_fixtures::fixture::vote_statement;
 use quipu_ledger::block::{Block, Body, Header, Items};
-use quipu_ledger::evidence::{EVIDENCE_VERSION, Evidence, Misbehaviour, MisbehaviourProof};
+use quipu_ledger::evidence::{Evidence, Misbehaviour, MisbehaviourProof};
 use quipu_ledger::transaction::SignedTransaction;
-use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
+use quipu_ledger::vote::{SignatureEntry, VoteStatement};
 use quipu_ledger::{codec, rules};
 use quipu_node::event_loop::peer_inbound::FrameRoute;
 use quipu_node::limits::{ENGINE_SETTINGS, READ_WAIT_MS};
@@ -208,12 +209,8 @@ fn two_votes_for_one_candidate_with_different_tips_are_no_evidence() {
     let tip = cluster.chain_tip(candidate);
     let mut votes = [before, tip.id()].map(|last| {
         let statement = VoteStatement {
-            network: tip.network(),
-            engine: EngineId::Raft,
-            term: tip.id().term.next(),
-            candidate: cluster.slot(candidate),
-            voter: cluster.slot(voter),
             last,
+            ..vote_statement(&tip, tip.id().term.next(), cluster.slot(candidate), cluster.slot(voter))
         };
         (statement, cluster.key(voter).sign(&statement.hash()))
     });
@@ -243,13 +240,7 @@ fn two_votes_for_one_candidate_with_different_tips_are_no_evidence() {
         proof: MisbehaviourProof::Votes(votes[0], votes[1]),
     };
     let genesis = cluster.store(voter).block(Height::ZERO).unwrap().unwrap();
-    let error = Evidence {
-        version: EVIDENCE_VERSION,
-        lie,
-        steps: Vec::new(),
-    }
-    .verify(&genesis)
-    .unwrap_err();
+    let error = Evidence::of_founder(lie).verify(&genesis).unwrap_err();
     assert!(error.to_string().contains("same candidate"), "{error}");
 }
 

@@ -11,13 +11,13 @@ use quipu_crypto::id::{BlockId, Height, Slot, Term, TimeMs};
 use quipu_fixtures::fixture::votes_of;
 use quipu_ledger::block::ExecutionCommitment;
 use quipu_ledger::result::Outcome;
-use quipu_ledger::rules::{self, ChainTip, NoAncestors};
+use quipu_ledger::rules::{ChainTip, NoAncestors};
 use quipu_node::limits::{EXECUTION_WAIT_MS, UNEXECUTED_BLOCKS};
 use quipu_node::protocol::block::{ChainBlock, to_wire};
 use quipu_node::validation::signature_cache::SignatureCache;
 use quipu_node::validation::{MessageValidator, TipUpdate, ValidatedBlock};
 
-use crate::certificates::append_after;
+use crate::certificates::{append_after, sealed_on};
 use crate::cluster::{Cluster, Doors};
 use crate::genesis::{BEGIN_MS, Founding, slot_of};
 
@@ -52,8 +52,7 @@ fn a_leader_whose_execution_is_behind_lets_the_next_block_grow_but_not_for_ever(
 
 #[test]
 fn three_nodes_execute_the_same_chain_whichever_receives_the_transaction() {
-    let mut cluster = Cluster::start(3);
-    cluster.run_until_leader();
+    let (mut cluster, _) = Cluster::with_leader(3);
     let tickets: Vec<_> = (0..30)
         .map(|n| (n % 3, cluster.put(n % 3, &format!("key {n}"), "value")))
         .collect();
@@ -100,8 +99,7 @@ fn a_transaction_that_was_sent_before_is_not_rejected_when_the_leader_is_full() 
 
 #[test]
 fn an_idle_leader_names_what_was_executed_and_then_is_quiet() {
-    let mut cluster = Cluster::start(3);
-    cluster.run_until_leader();
+    let (mut cluster, _) = Cluster::with_leader(3);
     cluster.put(0, "key", "value");
     cluster.run(2_000);
     let tip = cluster.tip(0);
@@ -252,10 +250,7 @@ fn a_node_that_looked_at_more_blocks_than_it_remembers_is_brought_up_from_where_
     let (next, other) = ((deposed + 1) % 3, (deposed + 2) % 3);
     cluster.put(deposed, "before", "1");
     cluster.run(500);
-    for peer in [next, other] {
-        cluster.cut(deposed, peer);
-        cluster.cut(peer, deposed);
-    }
+    cluster.separate(deposed, &[next, other]);
     cluster.put(deposed, "alone", "2");
     cluster.run(3_000);
     let wins = cluster.put(next, "elsewhere", "3");
@@ -305,9 +300,9 @@ fn three_opening_blocks() -> (Arc<ChainTip>, Vec<ChainBlock>) {
         let slot = slot_of(&founding.genesis, &founding.keys[0]);
         let time = TimeMs(BEGIN_MS + term);
         let header = tip.next(Term(term), time, slot, ExecutionCommitment::genesis(), &body);
-        let block = rules::seal(header, body, &founding.keys[0]).unwrap();
-        tip = Arc::new(tip.extend(&block).unwrap());
-        blocks.push(ChainBlock::new(block, Arc::clone(&tip)));
+        let block = sealed_on(&tip, header, body, &founding.keys[0]);
+        tip = Arc::clone(block.tip().unwrap());
+        blocks.push(block);
     }
     (genesis, blocks)
 }

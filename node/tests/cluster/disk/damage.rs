@@ -2,21 +2,21 @@
 //! waits for the repair, and a corrupt tail is truncated and fetched again.
 
 use std::cell::Cell;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
 use quipu_client::Client;
 use quipu_client::protocol::{RequestBody, ResponseBody};
 use quipu_crypto::id::Height;
-use quipu_fixtures::fixture::raw::{change_record, open_db};
+use quipu_fixtures::fixture::raw::{change_record, open_db, tables_of};
 use quipu_ledger::store::Store;
 use quipu_ledger::store::schema::{Family, decode_height_key};
+use quipu_testkit::files::edit;
 use quipu_testkit::wait_for_async;
 use rocksdb::{DB, IteratorMode};
 
 use super::write;
-use crate::processes::{Processes, fetch_block};
+use crate::processes::{Processes, fetch_block, slot};
 
 fn raw(dir: &Path) -> DB {
     open_db(&dir.join("data"))
@@ -24,18 +24,8 @@ fn raw(dir: &Path) -> DB {
 
 /// Flips a bit in the table of a family, where RocksDB's own checksum finds it.
 fn rot_a_table(dir: &Path, family: Family) {
-    let database = raw(dir);
-    let tables = database.live_files().unwrap();
-    let table = tables
-        .iter()
-        .find(|file| file.column_family_name == family.name())
-        .unwrap();
-    let path = dir.join("data").join(table.name.trim_start_matches('/'));
-    drop(database);
-    let file = std::fs::File::options().read(true).write(true).open(path).unwrap();
-    let mut byte = [0];
-    file.read_exact_at(&mut byte, 100).unwrap();
-    file.write_all_at(&[byte[0] ^ 1], 100).unwrap();
+    let table = tables_of(&raw(dir), family).remove(0);
+    edit(table, |bytes| bytes[100] ^= 1);
 }
 
 /// Changes a stored value below the eyes of RocksDB's checksum.
@@ -57,21 +47,20 @@ pub(crate) fn change_last(dir: &Path, family: Family) {
     change(dir, family, height);
 }
 
-async fn block(network: &Processes, client: &Client, node: usize, height: Height) -> ResponseBody {
-    let slot = network.genesis.membership().nodes[node].slot;
-    let call = RequestBody::Block { height: Some(height) };
+async fn block(client: &Client, node: usize, height: Height) -> ResponseBody {
+    let (slot, call) = (slot(node), RequestBody::Block { height: Some(height) });
     client.call_node(slot, call, Duration::from_secs(5)).await.unwrap()
 }
 
 /// Every block of the third node, asked for until it answers, is that of the first.
-async fn compare(network: &Processes, client: &Client, last: Height) -> u64 {
+async fn compare(client: &Client, last: Height) -> u64 {
     let refused = Cell::new(0);
     for height in 0..=last.get() {
-        let ResponseBody::Block { block: wanted, .. } = block(network, client, 0, Height(height)).await else {
+        let ResponseBody::Block { block: wanted, .. } = block(client, 0, Height(height)).await else {
             panic!("the first node is not damaged")
         };
         let what = format!("block {height} is repaired");
-        let repaired = wait_for_async(&what, async || match block(network, client, 2, Height(height)).await {
+        let repaired = wait_for_async(&what, async || match block(client, 2, Height(height)).await {
             ResponseBody::Block { block, .. } => Ok(block),
             ResponseBody::Unavailable(reason) => {
                 refused.set(refused.get() + 1);
@@ -106,7 +95,7 @@ async fn a_rotten_table_is_found_by_the_scrubber_and_repaired_from_a_peer() {
     // The pass may be over before the peers have answered.
     let all = |status: &quipu_client::protocol::NodeStatus| status.disk.repaired >= status.disk.damaged;
     network.status_of(&client, 2, "repaired", all).await;
-    assert_eq!(compare(&network, &client, tip).await, 0, "no reader has met the damage");
+    assert_eq!(compare(&client, tip).await, 0, "no reader has met the damage");
     client.close().await;
 }
 
@@ -116,7 +105,7 @@ async fn rotten_headers_of_the_first_blocks_are_repaired_while_the_node_takes_pa
     let (mut network, client, tip) = with_third_stopped(4).await;
     rot_a_table(&network.dir(2), Family::Headers);
     network.launch(2);
-    compare(&network, &client, tip).await;
+    compare(&client, tip).await;
     client.close().await;
 }
 
@@ -128,10 +117,7 @@ async fn without_a_scrubber_a_reader_is_told_and_the_block_is_repaired() {
     change(&network.dir(2), Family::Bodies, Height(0));
     network.launch(2);
     network.in_role(&client, 2, "follower").await;
-    assert!(
-        compare(&network, &client, tip).await >= 2,
-        "each damage was met once at least"
-    );
+    assert!(compare(&client, tip).await >= 2, "each damage was met once at least");
     let status = network.status_of(&client, 2, "there", |_| true).await;
     assert_eq!(status.disk.scrubbed, 0);
     client.close().await;
@@ -192,7 +178,7 @@ async fn a_damaged_end_of_the_chain_is_cut_and_fetched_again() {
         network.in_role(&client, 2, "follower").await;
         write(&network, &client, "more", 2).await;
         network.converged(&client).await;
-        compare(&network, &client, tip).await;
+        compare(&client, tip).await;
     }
     client.close().await;
 }

@@ -14,10 +14,10 @@ use quipu_node::config;
 use quipu_node::storage::watermark;
 use quipu_node::validation::{MessageValidator, ValidationError};
 use quipu_testkit::by_tier;
-use quipu_testkit::files::{copy_dir, with_extension};
+use quipu_testkit::files::{copy_dir, edit, with_extension};
 
 use super::damage::{change, change_last};
-use super::write;
+use super::{start_written, write};
 use crate::processes::Processes;
 
 /// Runs three nodes, puts the third back to what it was at some time, and sees that the others cannot decide anything
@@ -109,25 +109,20 @@ fn a_hello_of_another_incarnation_than_the_memberships_is_not_passed_on() {
     let nodes = &network.genesis.membership().nodes;
     let tip = Arc::new(ChainTip::genesis(&network.genesis.block()).unwrap());
     let mut inspector = MessageValidator::new(nodes[0].slot, Arc::default(), tip, std::iter::empty());
-    let hello = |incarnation| {
-        Message::Hello(Hello {
+    let mut greet = |incarnation| {
+        let hello = Hello {
             incarnation,
             nonce: 0,
             start: 1,
             claimed: false,
             term: Term(0),
             tip: BlockId::default(),
-        })
+        };
+        inspector.validate(&NoAncestors, nodes[1].slot, Message::Hello(hello))
     };
-    assert!(
-        inspector
-            .validate(&NoAncestors, nodes[1].slot, hello(nodes[1].incarnation))
-            .is_ok()
-    );
+    assert!(greet(nodes[1].incarnation).is_ok());
     for wrong in [Incarnation([1; 16]), nodes[0].incarnation] {
-        let finding = inspector
-            .validate(&NoAncestors, nodes[1].slot, hello(wrong))
-            .unwrap_err();
+        let finding = greet(wrong).unwrap_err();
         assert!(matches!(finding, ValidationError::Incarnation { .. }), "{finding}");
     }
 }
@@ -146,9 +141,7 @@ fn cut_the_log(dir: &Path, bytes: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_lost_the_end_of_its_log_knows_it_from_the_watermark_and_recovers() {
-    let mut network = Processes::start(3);
-    let client = network.client();
-    write(&network, &client, "before", 10).await;
+    let (mut network, client, _) = start_written(3, 10).await;
     network.converged(&client).await;
     network.kill(2);
     cut_the_log(&network.dir(2), 2_000);
@@ -171,9 +164,7 @@ async fn a_node_that_lost_the_end_of_its_log_knows_it_from_the_watermark_and_rec
 /// Regression: the node skipped recovery after truncating a damaged log tail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_last_block_is_damaged_recovers_whatever_it_has_noted() {
-    let mut network = Processes::start(3);
-    let client = network.client();
-    write(&network, &client, "before", 5).await;
+    let (mut network, client, _) = start_written(3, 5).await;
     let all = network.converged(&client).await;
     // Of the two that start again neither has led, so none remembers what the other has acknowledged.
     let mut followers = (0..3).filter(|node| all[*node].leader != Some(all[*node].slot));
@@ -190,9 +181,7 @@ async fn a_node_whose_last_block_is_damaged_recovers_whatever_it_has_noted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_voter_does_not_start_without_what_it_acknowledged() {
-    let mut network = Processes::start(1);
-    let client = network.client();
-    write(&network, &client, "before", 10).await;
+    let (mut network, client, _) = start_written(1, 10).await;
     network.kill(0);
     let dir = network.dir(0);
     let whole = tempfile::tempdir().unwrap();
@@ -217,18 +206,15 @@ async fn the_only_voter_does_not_start_without_what_it_acknowledged() {
 
 /// Flips a bit in the middle of RocksDB's newest log, and flips it back when called again.
 fn flip_in_the_log(dir: &Path) {
-    let path = newest_log(dir);
-    let mut bytes = std::fs::read(&path).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    std::fs::write(path, bytes).unwrap();
+    edit(newest_log(dir), |bytes| {
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_voter_that_refuses_to_start_keeps_the_records_after_a_damaged_one() {
-    let mut network = Processes::start(1);
-    let client = network.client();
-    let receipts = write(&network, &client, "before", 10).await;
+    let (mut network, client, receipts) = start_written(1, 10).await;
     network.kill(0);
     let dir = network.dir(0);
     flip_in_the_log(&dir);
@@ -250,9 +236,7 @@ async fn a_sole_voter_that_refuses_to_start_keeps_the_records_after_a_damaged_on
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_voter_goes_on_without_a_damaged_block_when_told_so() {
-    let mut network = Processes::start(1);
-    let client = network.client();
-    let receipts = write(&network, &client, "before", 5).await;
+    let (mut network, client, receipts) = start_written(1, 5).await;
     network.kill(0);
     let dir = network.dir(0);
     change(&dir, Family::Bodies, receipts[4].version.height);
@@ -265,9 +249,7 @@ async fn the_only_voter_goes_on_without_a_damaged_block_when_told_so() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_watermark_is_an_error_that_says_what_to_do() {
-    let mut network = Processes::start(1);
-    let client = network.client();
-    write(&network, &client, "before", 1).await;
+    let (mut network, _client, _) = start_written(1, 1).await;
     network.kill(0);
     let path = network.dir(0).join(watermark::WATERMARK_FILE);
     std::fs::write(&path, [0; 8192]).unwrap();

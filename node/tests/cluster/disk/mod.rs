@@ -14,6 +14,14 @@ use quipu_testkit::wait_for_async;
 
 use crate::processes::Processes;
 
+/// Starts a network, and writes `count` values to it.
+async fn start_written(nodes: usize, count: usize) -> (Processes, Client, Vec<TransactionStatus>) {
+    let network = Processes::start(nodes);
+    let client = network.client();
+    let receipts = write(&network, &client, "before", count).await;
+    (network, client, receipts)
+}
+
 /// Writes `count` values, each until it is acknowledged.
 async fn write(network: &Processes, client: &Client, name: &str, count: usize) -> Vec<TransactionStatus> {
     let mut receipts = Vec::new();

@@ -3,8 +3,7 @@
 use quipu_testkit::{can_run, wait_until};
 use rustix::process::Signal;
 
-use super::write;
-use crate::processes::Processes;
+use super::{start_written, write};
 
 /// Whether calls can be made to fail here. In CI they must be.
 pub(crate) fn can_refuse() -> bool {
@@ -21,9 +20,7 @@ async fn a_disk_that_does_not_answer_at_the_start_costs_no_block() {
     if !can_refuse() {
         return;
     }
-    let mut network = Processes::start(3);
-    let client = network.client();
-    write(&network, &client, "before", 60).await;
+    let (mut network, client, _) = start_written(3, 60).await;
     let tip = network.converged(&client).await[2].tip;
     (0..3).for_each(|node| network.kill(node));
     let mut refused = 0;
@@ -60,9 +57,7 @@ async fn a_node_whose_sync_fails_stops_and_takes_part_again_after_a_restart() {
     if !can_refuse() {
         return;
     }
-    let mut network = Processes::start(3);
-    let client = network.client();
-    write(&network, &client, "before", 5).await;
+    let (mut network, client, _) = start_written(3, 5).await;
     network.converged(&client).await;
     network.stop(2);
     network.launch_with_faults(2, "fdatasync:error=EIO:when=8");

@@ -14,6 +14,10 @@ use super::bank::text;
 const BYTES: [(&str, &str); 1] = [("Content-Type", "application/octet-stream")];
 const RAW: [(&str, &str); 1] = [("Accept", "application/octet-stream")];
 
+fn list(value: &Value) -> &[Value] {
+    value.as_array().unwrap()
+}
+
 fn raw(served: &Served, path: &str) -> Response {
     let said = http::request(served.address, &format!("GET {path}"), &RAW, b"").unwrap();
     assert_eq!(said.status, 200, "{path}: {}", said.text());
@@ -50,9 +54,7 @@ fn a_transaction_is_submitted_found_and_proven() {
     let proof = InclusionProof {
         index: text(&found["merkle"]["index"]).parse().unwrap(),
         count: text(&found["merkle"]["size"]).parse().unwrap(),
-        path: found["merkle"]["path"]
-            .as_array()
-            .unwrap()
+        path: list(&found["merkle"]["path"])
             .iter()
             .map(|hash| text(hash).parse().unwrap())
             .collect(),
@@ -103,9 +105,7 @@ fn the_state_is_read_by_key_by_page_and_as_it_was() {
     loop {
         let page = get(served.address, &format!("/v1/state/default?prefix=k&limit=2{after}")).expect(200);
         keys.extend(
-            page["entries"]
-                .as_array()
-                .unwrap()
+            list(&page["entries"])
                 .iter()
                 .map(|entry| text(&entry["key"]).to_owned()),
         );
@@ -149,7 +149,7 @@ fn blocks_are_listed_and_found_by_height_and_hash() {
     let mut before = String::new();
     loop {
         let page = get(served.address, &format!("/v1/blocks?limit=3{before}")).expect(200);
-        let blocks = page["blocks"].as_array().unwrap();
+        let blocks = list(&page["blocks"]);
         heights.extend(
             blocks
                 .iter()
@@ -186,19 +186,10 @@ fn every_node_tells_where_all_of_them_stand() {
     let mut served = Served::start(3, |_| {});
     let network = get(served.address, "/v1/network").expect(200);
     assert_eq!(network["network"], served.network.genesis.network_id().to_string());
-    assert_eq!(network["nodes"].as_array().unwrap().len(), 3);
-    let leaders = network["nodes"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .filter(|node| node["leader"] == true);
+    assert_eq!(list(&network["nodes"]).len(), 3);
+    let leaders = list(&network["nodes"]).iter().filter(|node| node["leader"] == true);
     assert_eq!(leaders.count(), 1);
-    let nodes = |served: &Served| {
-        get(served.address, "/v1/nodes").expect(200)["nodes"]
-            .as_array()
-            .unwrap()
-            .clone()
-    };
+    let nodes = |served: &Served| list(&get(served.address, "/v1/nodes").expect(200)["nodes"]).to_vec();
     let all = nodes(&served);
     assert_eq!(all.iter().filter(|node| node["role"] == "leader").count(), 1, "{all:?}");
     assert!(all.iter().all(|node| node["height"].is_string()), "{all:?}");

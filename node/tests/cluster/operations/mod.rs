@@ -18,7 +18,7 @@ use quipu_testkit::http::{self, Connection, Response};
 use quipu_testkit::reserve_address;
 
 use crate::http::access::token;
-use crate::processes::{Processes, put};
+use crate::processes::Processes;
 
 /// The host name is not one of the node's, because read-only requests may use any.
 fn try_get(address: SocketAddr, path: &str) -> io::Result<Response> {
@@ -112,12 +112,11 @@ fn every_metric_is_there_and_says_what_happened() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let (mut network, addresses) = watched(3);
     (0..3).for_each(|node| network.launch(node));
-    let (key, id) = (network.client_key.clone(), network.genesis.network_id());
     let converged_height = || runtime.block_on(async { network.converged(&network.client()).await[0].executed.height });
     runtime.block_on(async {
         let client = network.client();
         for round in 0..20 {
-            let transaction = put(&key, id, "colour", &round.to_string());
+            let transaction = network.put("colour", &round.to_string());
             let answer = client.submit(&transaction, Duration::from_secs(60)).await;
             assert!(matches!(answer, Ok(ResponseBody::Executed(_))), "{answer:?}");
         }

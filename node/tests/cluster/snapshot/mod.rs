@@ -44,11 +44,8 @@ struct Load {
 impl Load {
     fn begin(network: &Processes) -> Self {
         let ahead_ms = network.now().since(clock::wall());
-        let (client, key, id) = (
-            network.client(),
-            network.client_key.clone(),
-            network.genesis.network_id(),
-        );
+        let client = network.client();
+        let (key, id) = (network.client_key.clone(), network.genesis.network_id());
         let stop = Arc::new(AtomicBool::new(false));
         let told = Arc::clone(&stop);
         let task = tokio::spawn(async move {
@@ -82,14 +79,9 @@ async fn write(client: &Client, (key, network): (&SecretKey, NetworkId), now: Ti
 /// Adds `count` blocks, and waits until `slots` have executed them. Returns the height.
 async fn grow(network: &Processes, client: &Client, slots: &[Slot], count: u64) -> Height {
     converged(slots, client).await;
+    let signer = (&network.client_key, network.genesis.network_id());
     for number in 0..count {
-        write(
-            client,
-            (&network.client_key, network.genesis.network_id()),
-            network.now(),
-            number,
-        )
-        .await;
+        write(client, signer, network.now(), number).await;
     }
     converged(slots, client).await[0].tip.height
 }
@@ -142,12 +134,8 @@ pub(crate) fn endpoint(slot: Slot, file: &NodeFile) -> Endpoint {
 
 /// A client of one node.
 pub(crate) fn client_of(network: &Processes, slot: Slot, file: &NodeFile) -> Client {
-    Client::new(
-        vec![endpoint(slot, file)],
-        &network.client_key,
-        ClientSettings::default(),
-    )
-    .unwrap()
+    let endpoints = vec![endpoint(slot, file)];
+    Client::new(endpoints, &network.client_key, ClientSettings::default()).unwrap()
 }
 
 /// Asks one node, and asks again while an election is under way.
@@ -329,25 +317,20 @@ fn assert_named(log: &str, word: &str, expected: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_false_chunk_is_refused_and_comes_from_another_node() {
-    assert_named(&deceived(Lie::Chunk).await, "sent invalid sync data", "invalid chunk");
+    let log = deceived(Lie::Chunk).await;
+    assert_named(&log, "sent invalid sync data", "invalid chunk");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_false_manifest_is_refused_and_another_node_gives_its_own() {
-    assert_named(
-        &deceived(Lie::Manifest).await,
-        "sent invalid sync data",
-        "invalid manifest",
-    );
+    let log = deceived(Lie::Manifest).await;
+    assert_named(&log, "sent invalid sync data", "invalid manifest");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn false_headers_are_refused_and_come_from_another_node() {
-    assert_named(
-        &deceived(Lie::Headers).await,
-        "sent invalid sync data",
-        "invalid headers",
-    );
+    let log = deceived(Lie::Headers).await;
+    assert_named(&log, "sent invalid sync data", "invalid headers");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -410,10 +393,7 @@ mod full_tier {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     #[ignore = "full tier"]
     async fn a_snapshot_of_an_unreachable_height_is_given_up_for_that_of_another_node() {
-        assert_named(
-            &deceived(Lie::Height).await,
-            "snapshot is unusable",
-            "the download has stalled",
-        );
+        let log = deceived(Lie::Height).await;
+        assert_named(&log, "snapshot is unusable", "the download has stalled");
     }
 }

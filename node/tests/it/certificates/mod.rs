@@ -9,7 +9,7 @@ use quipu_crypto::id::{BlockId, Height, Term};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::signature::Signature;
 use quipu_fixtures::fixture::transactions_of;
-use quipu_ledger::block::{Block, Body, Items};
+use quipu_ledger::block::{Block, Body, Header};
 use quipu_ledger::certificate::{self, Certificate};
 use quipu_ledger::evidence::{HaltProof, VerifiedLocalClaim};
 use quipu_ledger::rules::{self, ChainTip};
@@ -20,6 +20,7 @@ use quipu_node::protocol::peer::PeerFrame;
 use quipu_node::validation::CommitSignature;
 
 use crate::cluster::Cluster;
+use crate::equivocation::three_with_a_liar;
 use crate::genesis::Founding;
 
 /// A voter's signature for `block`.
@@ -180,12 +181,7 @@ fn a_signature_counts_only_for_its_own_block_and_its_own_voter() {
     let PeerFrame::Signed { signature, block, .. } = own else {
         panic!()
     };
-    let of_genesis = signature_frame(
-        ChainTip::genesis(&cluster.store(leader).block(Height::ZERO).unwrap().unwrap())
-            .unwrap()
-            .id(),
-        signature,
-    );
+    let of_genesis = signature_frame(cluster.block(leader, Height::ZERO).id(), signature);
     assert!(matches!(cluster.shown(one, leader, of_genesis), FrameRoute::Faulty(_)));
     let as_outgoing = PeerFrame::Signed {
         block,
@@ -235,10 +231,8 @@ fn a_false_certificate_is_rejected_whichever_node_sends_it() {
     let leader = cluster.run_until_leader();
     let follower = (leader + 1) % 3;
     let tip = cluster.chain_tip(leader);
-    let (keys, stranger) = (
-        [cluster.key(leader).clone(), cluster.key(follower).clone()],
-        SecretKey::from_seed([99; 32]),
-    );
+    let keys = [leader, follower].map(|node| cluster.key(node).clone());
+    let stranger = SecretKey::from_seed([99; 32]);
     let good = certificate_by(&cluster, &tip, &[(leader, &keys[0]), (follower, &keys[1])]);
     let few = certificate_by(&cluster, &tip, &[(leader, &keys[0])]);
     let forged = certificate_by(&cluster, &tip, &[(leader, &keys[0]), (follower, &stranger)]);
@@ -263,7 +257,7 @@ fn a_false_certificate_is_rejected_whichever_node_sends_it() {
 
 /// The chain of `node` up to `height`.
 pub(crate) fn chain_to(cluster: &Cluster, node: usize, height: Height) -> ChainTip {
-    let block = |height| cluster.store(node).block(Height(height)).unwrap().unwrap();
+    let block = |height| cluster.block(node, Height(height));
     let genesis = ChainTip::genesis(&block(0)).unwrap();
     (1..=height.get()).fold(genesis, |tip, height| tip.extend(&block(height)).unwrap())
 }
@@ -271,25 +265,15 @@ pub(crate) fn chain_to(cluster: &Cluster, node: usize, height: Height) -> ChainT
 /// H-1: two voters of three rewrite what is committed, and sign it.
 #[test]
 fn a_node_stops_where_a_majority_has_signed_against_what_it_has_committed_and_nowhere_else() {
-    let mut cluster = Cluster::start(3);
-    cluster.lies = true;
-    let leader = cluster.run_until_leader();
-    let (honest, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    cluster.put(leader, "key", "value");
-    cluster.run(1_000);
+    let (mut cluster, leader, [honest, other]) = three_with_a_liar();
     // The liars' block has the place of the last one, the next names its result, and a third has the certificate.
-    let (height, keys) = (
-        cluster.tip(honest),
-        [leader, other].map(|node| cluster.key(node).clone()),
-    );
+    let height = cluster.tip(honest);
+    let keys = [leader, other].map(|node| cluster.key(node).clone());
     let parent = chain_to(&cluster, honest, height.previous().unwrap());
     let fork = |certified: &dyn Fn(&ChainTip) -> Certificate| {
-        let body = transactions_of(Vec::new());
-        let header = parent.header();
-        let header = parent.next(header.term, header.time, header.proposer, header.executed, &body);
-        let false_one = rules::seal(header, body, &keys[0]).unwrap();
-        let tip = Arc::new(parent.extend(&false_one).unwrap());
-        let first = appending(&parent, ChainBlock::new(false_one, Arc::clone(&tip)));
+        let false_one = next_block(&parent, transactions_of(Vec::new()), &keys[0]);
+        let tip = Arc::clone(false_one.tip().unwrap());
+        let first = appending(&parent, false_one);
         let result = naming_result(&tip, &keys[0]);
         let top = Arc::clone(result.tip().unwrap());
         [
@@ -329,9 +313,7 @@ fn a_node_stops_where_a_majority_has_signed_against_what_it_has_committed_and_no
     // Both liars signed the honest chain as well, each of them as far as its word is at hand.
     assert!(why.contains("has signed two blocks"), "{why}");
     let kept = HaltProof::decode(&kept).unwrap();
-    let ruling = kept
-        .verify(&cluster.store(honest).block(Height::ZERO).unwrap().unwrap())
-        .unwrap();
+    let ruling = kept.verify(&cluster.block(honest, Height::ZERO)).unwrap();
     assert_eq!(ruling.certified.naming.hash, found.shown.header.hash());
     assert!(matches!(&ruling.held, VerifiedLocalClaim::Block(held, Some(_)) if *held == found.held.hash()));
 }
@@ -339,16 +321,9 @@ fn a_node_stops_where_a_majority_has_signed_against_what_it_has_committed_and_no
 /// The liars certify only what they put on top of their false block, higher than the honest chain is.
 #[test]
 fn a_certificate_speaks_for_all_that_its_block_stands_on() {
-    let mut cluster = Cluster::start(3);
-    cluster.lies = true;
-    let leader = cluster.run_until_leader();
-    let (honest, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    cluster.put(leader, "key", "value");
-    cluster.run(1_000);
-    let (height, keys) = (
-        cluster.tip(honest),
-        [leader, other].map(|node| cluster.key(node).clone()),
-    );
+    let (mut cluster, leader, [honest, other]) = three_with_a_liar();
+    let height = cluster.tip(honest);
+    let keys = [leader, other].map(|node| cluster.key(node).clone());
     let mut tip = Arc::new(chain_to(&cluster, honest, height.previous().unwrap()));
     for _ in 0..3 {
         let block = naming_result(&tip, &keys[0]);
@@ -373,10 +348,7 @@ fn a_certificate_speaks_for_all_that_its_block_stands_on() {
 fn a_leader_that_was_cut_off_gives_up_its_blocks_for_certified_ones_and_goes_on() {
     let (mut cluster, away) = Cluster::with_leader(3);
     let others = [(away + 1) % 3, (away + 2) % 3];
-    for other in others {
-        cluster.cut(away, other);
-        cluster.cut(other, away);
-    }
+    cluster.separate(away, &others);
     cluster.put(away, "lost", "value");
     cluster.run(3_000);
     let leader = others.into_iter().find(|node| cluster.leads(*node)).unwrap();
@@ -390,33 +362,39 @@ fn a_leader_that_was_cut_off_gives_up_its_blocks_for_certified_ones_and_goes_on(
     assert_eq!(cluster.contradicted, []);
 }
 
+/// Signs a block with `key`, and puts it on `parent` without validating it.
+pub(crate) fn sealed_on(parent: &ChainTip, header: Header, body: Body, key: &SecretKey) -> ChainBlock {
+    let block = rules::seal(header, body, key).unwrap();
+    let tip = Arc::new(parent.extend(&block).unwrap());
+    ChainBlock::new(block, tip)
+}
+
+/// A block with this body and with the term, time and proposer of `tip`, signed by `key`.
+fn next_block(tip: &ChainTip, body: Body, key: &SecretKey) -> ChainBlock {
+    let parent = tip.header();
+    let header = tip.next(parent.term, parent.time, parent.proposer, parent.executed, &body);
+    sealed_on(tip, header, body, key)
+}
+
 /// An empty block whose header says that its parent is executed.
 fn naming_result(parent: &ChainTip, leader: &SecretKey) -> ChainBlock {
     let body = transactions_of(Vec::new());
     let below = parent.header();
     let mut header = parent.next(below.term, below.time, below.proposer, below.executed, &body);
     header.executed.height = below.height;
-    let block = rules::seal(header, body, leader).unwrap();
-    let tip = Arc::new(parent.extend(&block).unwrap());
-    ChainBlock::new(block, tip)
+    sealed_on(parent, header, body, leader)
 }
 
 /// The leader's append of a block on `tip` that carries `certificate`.
 fn carrying(tip: &ChainTip, certificate: Certificate, leader: &SecretKey) -> PeerFrame {
-    let body = Body {
-        items: Items::Transactions(Vec::new()),
-        certificate: Some(certificate),
-    };
+    let mut body = transactions_of(Vec::new());
+    body.certificate = Some(certificate);
     bringing(tip, body, leader)
 }
 
 /// The leader's append of a block on `tip` with this body, signed by `key`.
 pub(crate) fn bringing(tip: &ChainTip, body: Body, key: &SecretKey) -> PeerFrame {
-    let header = tip.header();
-    let header = tip.next(header.term, header.time, header.proposer, header.executed, &body);
-    let block = rules::seal(header, body, key).unwrap();
-    let next = Arc::new(tip.extend(&block).unwrap());
-    appending(tip, ChainBlock::new(block, next))
+    appending(tip, next_block(tip, body, key))
 }
 
 pub(crate) fn appending(tip: &ChainTip, block: ChainBlock) -> PeerFrame {

@@ -39,6 +39,10 @@ impl Cluster {
         self.members[node].running.as_ref().unwrap().store.tip().height
     }
 
+    pub(crate) fn block(&self, node: usize, height: Height) -> Block {
+        self.store(node).block(height).unwrap().unwrap()
+    }
+
     pub(crate) fn header(&self, node: usize, height: Height) -> Header {
         self.members[node]
             .running
