@@ -10,19 +10,19 @@ test_fixtures!(backup_and_export_agree, quick: [level_1_format_2], full: [level_
 
 /// Archives `source` in `place`, and returns the summary and the identities of the segments.
 fn archive(fixture: &Fixture, source: &str, place: &str) -> (Value, Vec<Value>) {
-    let summary = fixture.json(&["archive", "create", source, "--to", place, "--segment-blocks", "8"]);
-    let listing = fixture.json(&["archive", "list", place]);
+    let summary = fixture.ok(&format!("archive create {source} --to {place} --segment-blocks 8"));
+    let listing = fixture.ok(&format!("archive list {place}"));
     let segments = listing["segments"].as_array().unwrap().iter();
     (summary, segments.map(|segment| segment["identity"].clone()).collect())
 }
 
 fn backup_and_export_agree(fixture: &Fixture) {
-    let export = fixture.json(&["verify", "chain.export", "--genesis", "genesis.toml"]);
+    let export = fixture.ok("verify chain.export --genesis genesis.toml");
     let (_, identities) = archive(fixture, "chain.export", "archive");
     assert_eq!(archive(fixture, "backup", "of-backup").1, identities);
-    let audit = fixture.json(&["audit", "archive", "--genesis", "genesis.toml"]);
+    let audit = fixture.ok("audit archive --genesis genesis.toml");
     assert_eq!(tip(&audit), tip(&export));
-    let imported = fixture.json(&["import", "archive", "--genesis", "genesis.toml", "--dir", "imported"]);
+    let imported = fixture.ok("import archive --genesis genesis.toml --dir imported");
     assert_eq!(tip(&imported), tip(&export));
     assert_eq!(imported["protocol_level"], export["protocol_level"]);
 }
@@ -33,7 +33,6 @@ fn copies_are_archived(fixture: &Fixture) {
     // The killed node has lost the outcomes of its last blocks.
     let (summary, _) = archive(fixture, "killed/node1", "archive");
     assert!(number(&summary["not_executed"]) > 0, "{summary}");
-    let arguments = ["--genesis", "genesis.toml", "--against", "killed/node1"];
-    let report = fixture.json(&[&["verify", "archive"][..], &arguments].concat());
+    let report = fixture.ok("verify archive --genesis genesis.toml --against killed/node1");
     assert_eq!(report["against"]["relation"], "shorter");
 }

@@ -55,9 +55,10 @@ impl<'a> Cluster<'a> {
     /// The transaction overwrites a value that the release stored, which is where the chain formats differ.
     pub(crate) fn commit_and_verify(self) {
         let fixture = self.fixture;
-        let put = fixture.json(&["tx", "put", "greeting", "hello today", "--wait", "certified"]);
+        let put = fixture.quipu(&["tx", "put", "greeting", "hello today", "--wait", "certified"]);
+        let put = put.expect(0).json();
         assert_eq!(put["status"], "applied");
-        assert_eq!(fixture.json(&["get", "greeting", "--proof"])["value"], "hello today");
+        assert_eq!(fixture.ok("get greeting --proof")["value"], "hello today");
         let height = number(&put["height"]);
         self.wait_until_certified(height);
 
@@ -78,7 +79,7 @@ impl<'a> Cluster<'a> {
     pub(crate) fn wait_until_certified(&self, height: u64) {
         wait_until_certified(height, || {
             self.nodes.iter().for_each(|(_, node)| node.assert_running());
-            listed(&self.fixture.run("network status")).clone()
+            listed(&self.fixture.ok("network status")).clone()
         });
     }
 }

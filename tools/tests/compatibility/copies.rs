@@ -12,8 +12,7 @@ fn backup_restores_and_rejoins(fixture: &Fixture) {
     assert_eq!(store_format(&fixture.path("restored")), 3);
 
     let mut cluster = Cluster::start(fixture, "stopped");
-    let replace = ["node", "replace", "node1", "restored/node.pub.toml"];
-    fixture.json(&[&replace[..], &ADMINISTRATORS].concat());
+    fixture.ok(&format!("node replace node1 restored/node.pub.toml {ADMINISTRATORS}"));
     cluster.kill_node("stopped/node1");
     cluster.start_node("restored");
     cluster.commit_and_verify();
@@ -21,26 +20,18 @@ fn backup_restores_and_rejoins(fixture: &Fixture) {
 
 pub(crate) fn export_verifies_and_imports(fixture: &Fixture) {
     let recorded_tip = tip(&fixture.replay("export")[0][0]);
-    let imported = fixture.json(&[
-        "import",
-        "chain.export",
-        "--genesis",
-        "genesis.toml",
-        "--dir",
-        "imported",
-    ]);
+    let imported = fixture.ok("import chain.export --genesis genesis.toml --dir imported");
     assert_eq!(tip(&imported), recorded_tip);
-    let verified = fixture.json(&["backup", "verify", "imported", "--genesis", "genesis.toml"]);
+    let verified = fixture.ok("backup verify imported --genesis genesis.toml");
     assert_eq!(tip(&verified), recorded_tip);
     restore(fixture, "imported", &recorded_tip);
 }
 
 /// Restores `backup` as the node directory `restored`, and checks that its chain ends at `expected_tip`.
 pub(crate) fn restore(fixture: &Fixture, backup: &str, expected_tip: &str) {
-    let address = quipu_testkit::reserve_address().to_string();
-    let restore = ["backup", "restore", backup, "restored", "--genesis", "genesis.toml"];
-    let node = ["--name", "node1", "--address", &address, "--listen", &address];
-    fixture.json(&[&restore[..], &node].concat());
+    let address = quipu_testkit::reserve_address();
+    let restore = format!("backup restore {backup} restored --genesis genesis.toml --name node1");
+    fixture.ok(&format!("{restore} --address {address} --listen {address}"));
     assert_eq!(tip(&fixture.verify("restored", expected_tip)), expected_tip);
     // Only the node's first start migrates the store.
     assert_eq!(

@@ -28,19 +28,9 @@ fn genesis_keys_and_configuration_are_read(fixture: &Fixture) {
         assert!(checked.out.contains(&network), "{}", checked.out);
     }
     // The public files that organisations exchange before they found a network.
-    fixture.json(&[
-        "genesis",
-        "new",
-        "--name",
-        "another",
-        "--out",
-        "another.toml",
-        "acme.toml",
-        "bank.toml",
-    ]);
-    let organisation = ["genesis", "organisation", "city", "--administrator", "guest.key"];
-    let node = ["--node", "stopped/node1/node.pub.toml", "--out", "city.toml"];
-    fixture.json(&[&organisation[..], &node].concat());
+    fixture.ok("genesis new --name another --out another.toml acme.toml bank.toml");
+    fixture
+        .ok("genesis organisation city --administrator guest.key --node stopped/node1/node.pub.toml --out city.toml");
 }
 
 fn receipts_and_proofs_verify(fixture: &Fixture) {
@@ -52,27 +42,27 @@ fn receipts_and_proofs_verify(fixture: &Fixture) {
 /// original result, and the one that was never sent must be rejected because of its expiry.
 pub(crate) fn resubmit_transactions(fixture: &Fixture) {
     fixture.replay("signed");
-    let rejected = fixture.quipu(&["tx", "submit", "expired.signed"]).expect(6).json();
+    let rejected = fixture.run("tx submit expired.signed").expect(6).json();
     assert_eq!((&rejected["applied"], &rejected["failed"]), (&json!("0"), &json!("1")));
-    let shown = fixture.quipu(&["tx", "show", "expired.signed"]).expect(4);
+    let shown = fixture.run("tx show expired.signed").expect(4);
     assert_eq!(shown.json()["status"], "never");
 }
 
 /// The release signed the membership request for one organisation. Today's CLI adds the second approval.
 pub(crate) fn sign_and_send_request(fixture: &Fixture, cluster: &Cluster<'_>) {
     let shown = &fixture.replay("membership-request")[0][0];
-    let signed = fixture.json(&["request", "sign", "membership.request", "--administrator", "bank.key"]);
+    let signed = fixture.ok("request sign membership.request --administrator bank.key");
     assert_eq!(signed["approvals"], json!(["acme", "bank"]));
-    let sent = fixture.json(&["request", "send", "membership.request"]);
+    let sent = fixture.ok("request send membership.request");
     assert_eq!(sent["request"], shown["request"]);
     // The node that admits the next transaction may not have executed the membership change yet.
     cluster.wait_until_certified(number(&sent["height"]));
-    fixture.json(&["tx", "put", "by-guest", "hello", "--key", "guest.key"]);
+    fixture.ok("tx put by-guest hello --key guest.key");
 }
 
 fn recovery_request_is_shown_and_signed(fixture: &Fixture) {
     let shown = &fixture.replay("recovery-request")[0][0];
-    let signed = fixture.json(&[&["request", "sign", "recovery.request"][..], &ADMINISTRATORS].concat());
+    let signed = fixture.ok(&format!("request sign recovery.request {ADMINISTRATORS}"));
     assert_eq!(signed["request"], shown["request"]);
     assert_eq!(signed["approvals"], json!(["acme", "bank"]));
 }

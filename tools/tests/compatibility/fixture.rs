@@ -18,7 +18,7 @@ const PASSPHRASE: &str = "fixture passphrase";
 const CONCURRENT_COMMANDS: usize = 6;
 
 /// The options with which both organisations approve a request.
-pub(crate) const ADMINISTRATORS: [&str; 4] = ["--administrator", "acme.key", "--administrator", "bank.key"];
+pub(crate) const ADMINISTRATORS: &str = "--administrator acme.key --administrator bank.key";
 
 /// Declares a function that unpacks each archive, given by its folder and its chain format.
 macro_rules! archives {
@@ -61,7 +61,7 @@ impl Fixture {
         let dir = tempfile::tempdir().unwrap();
         let fixture = Self { dir, folder, format };
         fixture.add(&format!("{folder}/format-{format}"));
-        let genesis = fixture.json(&["genesis", "show", "genesis.toml"]);
+        let genesis = fixture.ok("genesis show genesis.toml");
         assert_eq!(genesis["format"], format.to_string());
         fixture
     }
@@ -111,22 +111,21 @@ impl Fixture {
         run::said(&mut self.command(arguments))
     }
 
-    /// Runs a command that must succeed, and returns its output.
-    #[track_caller]
-    pub(crate) fn json(&self, arguments: &[&str]) -> Value {
-        self.quipu(arguments).expect(0).json()
+    /// Like [`Self::quipu`], with arguments that are separated by spaces.
+    pub(crate) fn run(&self, line: &str) -> CommandOutput {
+        self.quipu(&words(line))
     }
 
-    /// Like [`Self::json`], with the arguments separated by spaces.
+    /// Runs a command that must succeed, and returns its output.
     #[track_caller]
-    pub(crate) fn run(&self, line: &str) -> Value {
-        self.json(&words(line))
+    pub(crate) fn ok(&self, line: &str) -> Value {
+        self.run(line).expect(0).json()
     }
 
     /// Verifies a node directory, backup or export, which must contain `block` (`HEIGHT:HASH`). Returns the report.
     #[track_caller]
     pub(crate) fn verify(&self, copy: &str, block: &str) -> Value {
-        let report = self.json(&["verify", copy, "--genesis", "genesis.toml", "--expect", block]);
+        let report = self.ok(&format!("verify {copy} --genesis genesis.toml --expect {block}"));
         assert_eq!(report["ok"], true, "{report}");
         report
     }

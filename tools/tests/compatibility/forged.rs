@@ -68,10 +68,10 @@ fn both_programs_name_the_transaction_in_a_store_and_in_its_export(fixture: &Fix
         let (id, detail) = (text(&refusal["id"]), text(&refusal["detail"]));
         let (store, export) = (format!("{id}.store"), format!("{id}.export"));
         forge(fixture, Height(number(&refusal["height"])), &store);
-        fixture.json(&["export", &store, "--out", &export]);
+        fixture.ok(&format!("export {store} --out {export}"));
         let verify = |copy: &String| {
             fixture
-                .quipu(&["verify", copy, "--genesis", "genesis.toml"])
+                .run(&format!("verify {copy} --genesis genesis.toml"))
                 .expect(3)
                 .out
         };

@@ -12,7 +12,7 @@ use crate::copies::{export_verifies_and_imports, restore};
 use crate::fixture::{Fixture, store_format, tip};
 use crate::payments::{name, payment, submit_command};
 use crate::run::web::python_is_there;
-use crate::run::{CommandOutput, said, words};
+use crate::run::{CommandOutput, said};
 
 test_fixtures!(node_continues, quick: [f71a5ca_level_1], full: [level_1_format_1, level_1_format_2]);
 test_fixtures!(
@@ -40,7 +40,7 @@ pub(crate) fn verify_with_python(fixture: &Fixture, kind: &str, file: &str) -> C
 }
 
 fn node_continues(fixture: &Fixture) {
-    let run = |code, line: &str| -> Value { fixture.quipu(&words(line)).expect(code).json() };
+    let run = |code, line: &str| -> Value { fixture.run(line).expect(code).json() };
     let instruct = |code, member, id, action| run(code, &submit_command(fixture.dir(), member, id, action));
     fixture.replay("stopped-verify");
     let cluster = Cluster::start(fixture, "stopped");
@@ -136,8 +136,6 @@ fn refuses_mismatched_parts(fixture: &Fixture) {
         std::fs::write(fixture.path("mixed.proof"), [vec![130], parts.concat()].concat()).unwrap();
         let refused = verify_with_python(fixture, "proof", "mixed.proof").expect(3);
         assert!(refused.err.contains(problem), "{}", refused.err);
-        fixture
-            .quipu(&["proof", "verify", "mixed.proof", "--genesis", "genesis.toml"])
-            .expect(3);
+        fixture.run("proof verify mixed.proof --genesis genesis.toml").expect(3);
     }
 }

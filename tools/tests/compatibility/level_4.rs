@@ -5,7 +5,6 @@ use crate::copies::{export_verifies_and_imports, restore};
 use crate::fixture::{Fixture, tip};
 use crate::level_1::verify_with_python;
 use crate::run::web::python_is_there;
-use crate::run::words;
 
 test_fixtures!(node_continues, quick: [level_4_5be288a], full: [level_4_format_1, level_4_format_2]);
 test_fixtures!(backups_exports_and_receipts_open, quick: [level_4_format_1], full: [level_4_format_2, level_4_5be288a]);
@@ -23,7 +22,7 @@ fn node_continues(fixture: &Fixture) {
         ("alice", "accept-issuer", None),
     ] {
         let line = format!("asset {command} --asset EUR --namespace cash --key {member}.key");
-        let result = fixture.quipu(&words(&line)).expect(refusal.map_or(0, |_| 6)).json();
+        let result = fixture.run(&line).expect(refusal.map_or(0, |_| 6)).json();
         assert_eq!(result["detail"].as_str(), refusal, "{line}");
     }
     cluster.commit_and_verify();

@@ -28,7 +28,7 @@ fn every_kind_of_copy_verifies_with_its_intents(fixture: &Fixture) {
     for (first, second, level, intents) in expected {
         for copy in ["node1", "chain.export", "archive"] {
             let linked = format!("--linked {second}/{copy} {second}/genesis.toml");
-            let report = fixture.run(&format!(
+            let report = fixture.ok(&format!(
                 "verify {first}/{copy} --genesis {first}/genesis.toml {linked}"
             ));
             let found = &report["intents"];
@@ -45,7 +45,7 @@ fn every_kind_of_copy_verifies_with_its_intents(fixture: &Fixture) {
         }
         for ledger in [first, second] {
             assert_eq!(
-                fixture.run(&format!("audit {ledger}/archive --genesis {ledger}/genesis.toml"))["ok"],
+                fixture.ok(&format!("audit {ledger}/archive --genesis {ledger}/genesis.toml"))["ok"],
                 true
             );
         }
@@ -53,7 +53,7 @@ fn every_kind_of_copy_verifies_with_its_intents(fixture: &Fixture) {
 }
 
 fn intent_files_receipts_and_shard_proofs_verify(fixture: &Fixture) {
-    let receipt = fixture.run("receipt verify paid.receipt --genesis east/genesis.toml --committed");
+    let receipt = fixture.ok("receipt verify paid.receipt --genesis east/genesis.toml --committed");
     let mut show = crate::run::command(fixture.dir(), &["intent", "show", "paid.intent", "--output", "json"]);
     let shown = crate::run::said(&mut show).expect(0).json();
     assert_eq!(
@@ -62,7 +62,7 @@ fn intent_files_receipts_and_shard_proofs_verify(fixture: &Fixture) {
     );
     assert!(
         fixture
-            .run("proof verify key.proof --genesis net")
+            .ok("proof verify key.proof --genesis net")
             .to_string()
             .contains("again")
     );
@@ -80,7 +80,7 @@ fn nodes_and_peers_continue(addition: &str) {
     for (ledger, node) in LEDGERS.iter().zip(&nodes) {
         wait_until_certified(1, || {
             node.assert_running();
-            listed(&fixture.run(&format!("network status --network {ledger}"))).clone()
+            listed(&fixture.ok(&format!("network status --network {ledger}"))).clone()
         });
     }
     // The node would store lost segments again, so check that each peer has found its own.
@@ -89,35 +89,35 @@ fn nodes_and_peers_continue(addition: &str) {
     }
     fixture.replay("content");
     finish_intent(fixture);
-    let resumed = fixture.run("tx import rows.csv --key id --save rows.journal --resume");
+    let resumed = fixture.ok("tx import rows.csv --key id --save rows.journal --resume");
     assert_eq!(resumed["already"], "1");
-    assert_eq!(fixture.run("get key-20 --proof")["value"], "again");
-    fixture.run("tx put key-20 today --if-value again");
+    assert_eq!(fixture.ok("get key-20 --proof")["value"], "again");
+    fixture.ok("tx put key-20 today --if-value again");
     if quipu_testkit::by_tier(false, true) {
         finish_move(fixture);
     }
 
-    let put = fixture.run("tx put note today --network east --wait certified");
+    let put = fixture.ok("tx put note today --network east --wait certified");
     wait_for_three_copies(fixture, &peers, number(&put["height"]));
-    fixture.run("archive create east --to east/archive --network east");
+    fixture.ok("archive create east --to east/archive --network east");
     let block = format!("{}:{}", text(&put["height"]), text(&put["block"]));
     for place in ["east/archive".to_owned(), format!("ring://{}", peer_address(1))] {
-        fixture.run(&format!("verify {place} --genesis east/genesis.toml --expect {block}"));
+        fixture.ok(&format!("verify {place} --genesis east/genesis.toml --expect {block}"));
     }
 
     stop_all(&nodes);
     for (first, second) in [("east", "west"), ("net/shard1", "net/shard2")] {
         let linked = format!("--linked {second}/node1 {second}/genesis.toml");
-        let report = fixture.run(&format!("verify {first}/node1 --genesis {first}/genesis.toml {linked}"));
+        let report = fixture.ok(&format!("verify {first}/node1 --genesis {first}/genesis.toml {linked}"));
         assert_eq!(report["intents"]["open"], json!([]), "{first}");
     }
 }
 
 /// Uses those files of `journal-settings-tables.sh` that need no running node.
 fn open_tables_and_backup_settings(fixture: &Fixture) {
-    let continued = fixture.run("export net/shard1/node1 --format parquet --out tables");
+    let continued = fixture.ok("export net/shard1/node1 --format parquet --out tables");
     assert_eq!([&continued["added_blocks"], &continued["restored_files"]], ["0", "0"]);
-    fixture.run("backup restore backup spare --genesis west/genesis.toml --address 127.0.0.1:4700");
+    fixture.ok("backup restore backup spare --genesis west/genesis.toml --address 127.0.0.1:4700");
     let config = std::fs::read_to_string(fixture.path("spare/node.toml")).unwrap();
     assert!(config.contains("engine = \"paxos\""), "{config}");
 }
@@ -154,22 +154,22 @@ fn wait_for_three_copies(fixture: &Fixture, peers: &[Process], height: u64) {
 
 /// Commits the intent that the release left in doubt, and pays with the asset that it defined.
 fn finish_intent(fixture: &Fixture) {
-    fixture.run("relay --once --network east");
+    fixture.ok("relay --once --network east");
     for ledger in ["east", "west"] {
-        assert_eq!(fixture.run(&format!("get note --network {ledger}"))["value"], "1");
+        assert_eq!(fixture.ok(&format!("get note --network {ledger}"))["value"], "1");
     }
     for action in ["open client/savings", "transfer 5 --to client/savings"] {
-        fixture.run(&format!("asset {action} --asset EUR --namespace cash --network east"));
+        fixture.ok(&format!("asset {action} --asset EUR --namespace cash --network east"));
     }
 }
 
 /// Moves the buckets that the release had not moved yet. That takes 28 rounds, so only the full tier does it.
 fn finish_move(fixture: &Fixture) {
-    let moved = fixture.run("shard move");
+    let moved = fixture.ok("shard move");
     let shards = moved["shards"].as_array().unwrap();
     let remaining = shards.iter().find(|shard| shard["name"] == "shard1").unwrap();
     assert_eq!((number(&remaining["buckets"]), number(&remaining["keys"])), (4096, 200));
-    assert_eq!(fixture.run("get key-20 --proof")["value"], "today");
+    assert_eq!(fixture.ok("get key-20 --proof")["value"], "today");
 }
 
 mod full_tier {

@@ -15,11 +15,11 @@ fn a_vault_a_gateway_and_a_mirror_continue() {
     let fixture = &fixture::services_5be288a();
     let _cluster = Cluster::start(fixture, "stopped");
     fixture.replay("content");
-    fixture.run("tx put parcel bob --if-value alice");
+    fixture.ok("tx put parcel bob --if-value alice");
     repeat_the_gateways_put(fixture);
 
     let [continued, new] = ["mirror.db", "new.db"].map(|file| {
-        fixture.json(&["mirror", file]);
+        fixture.ok(&format!("mirror {file}"));
         let database = rusqlite::Connection::open(fixture.path(file)).unwrap();
         let query = "SELECT group_concat(transaction_id || hex(key) || hex(value) ORDER BY namespace, key) FROM state";
         database.query_row(query, [], |row| row.get::<_, String>(0)).unwrap()
@@ -51,5 +51,5 @@ fn repeat_the_gateways_put(fixture: &Fixture) {
     );
     let stored: Value = serde_json::from_str(&read("gateway.answer")).unwrap();
     assert_compatible(&stored, &answer.unwrap().expect(200), "the repeated put");
-    assert_eq!(fixture.run("get parcel")["value"], "bob");
+    assert_eq!(fixture.ok("get parcel")["value"], "bob");
 }

@@ -48,13 +48,13 @@ fn a_dead_resolver_is_named_and_the_last_good_address_is_used() {
     wait_until("the log names DNS", || {
         site.log("a").contains("DNS look-up of b.test failed")
     });
-    let (_, failed) = site.quipu("get key --timeout 500ms").expect(5).error();
+    let (_, failed) = site.run("get key --timeout 500ms").expect(5).error();
     assert!(failed.contains("DNS look-up of a.test failed"), "{failed}");
     replace_file(&site.path("hosts"), "a.test 0 127.0.0.1\nb.test 0 127.0.0.1\n");
     site.put("before");
 
     replace_file(&site.path("hosts"), "a.test 600000 -\nb.test 600000 -\n");
-    let (_, slow) = site.quipu("get before --timeout 500ms").expect(5).error();
+    let (_, slow) = site.run("get before --timeout 500ms").expect(5).error();
     assert!(slow.contains("DNS look-up of a.test has not answered"), "{slow}");
     // Node a dials b, and the network needs both.
     site.kill("b");
@@ -62,7 +62,7 @@ fn a_dead_resolver_is_named_and_the_last_good_address_is_used() {
     let config = site.read_text("a/node.toml");
     let listen = config.split('"').nth(1).unwrap();
     let put = format!("tx put after value --timeout 60s --contact {}@{listen}", site.key("a"));
-    site.quipu(&put).expect(0);
+    site.run(&put).expect(0);
 }
 
 #[test]
@@ -120,14 +120,14 @@ fn nodes_that_have_all_moved_find_each_other_by_contacts() {
         });
     }
     site.start_all();
-    let (_, lost) = site.quipu("get before --timeout 300ms").expect(5).error();
+    let (_, lost) = site.run("get before --timeout 300ms").expect(5).error();
     assert!(lost.contains("no node answered"), "{lost}");
     site.variables.push(("QUIPU_CONTACTS", contacts.join(",")));
     site.put("after");
     site.leader();
-    site.quipu("key generate new.key").expect(0);
-    site.quipu("member add new new.key").expect(0);
-    let doctor = site.quipu("doctor a").out;
+    site.ok("key generate new.key");
+    site.ok("member add new new.key");
+    let doctor = site.run("doctor a").out;
     assert!(doctor.contains("ms away"), "{doctor}");
 }
 
@@ -139,7 +139,7 @@ fn a_second_node_with_the_same_address_is_refused() {
     site.found();
     site.start_all();
     site.init("twin", &format!("localhost:{port}"), &[]);
-    let (code, message) = site.quipu("node add twin/node.pub.toml").expect(1).error();
+    let (code, message) = site.run("node add twin/node.pub.toml").expect(1).error();
     assert_eq!(code, "invalid_change");
     assert!(message.contains("as node 'a'"), "{message}");
 }

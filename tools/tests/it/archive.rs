@@ -20,7 +20,7 @@ const SECOND_SEGMENT: &str = "000000000004-000000000007.qseg";
 #[track_caller]
 fn create(network: &Network, source: &str, place: &str) -> Value {
     let line = format!("archive create {source} --to {place} --segment-blocks 4");
-    network.run(&line).expect(0).json()
+    network.ok(&line)
 }
 
 fn verify(network: &Network, arguments: &str) -> CommandOutput {
@@ -29,7 +29,7 @@ fn verify(network: &Network, arguments: &str) -> CommandOutput {
 
 #[track_caller]
 fn list(network: &Network, place: &str) -> Value {
-    network.run(&format!("archive list {place}")).expect(0).json()
+    network.ok(&format!("archive list {place}"))
 }
 
 /// The last block and the identity of each segment in a listing.
@@ -42,7 +42,7 @@ fn identities(listing: &Value) -> Vec<(u64, String)> {
 
 /// Writes `count` transactions, each in a block of its own, and returns the status of the last.
 fn write(network: &Network, count: usize) -> Value {
-    let put = |index| network.run(&format!("tx put key{index} value")).expect(0).json();
+    let put = |index| network.ok(&format!("tx put key{index} value"));
     (0..count).map(put).collect::<Vec<_>>().pop().unwrap()
 }
 
@@ -77,7 +77,7 @@ fn every_kind_of_source_gives_the_same_segments() {
     // Away from the network's folder, a node is found by its name or its address.
     let elsewhere = network.path("elsewhere");
     fs::create_dir(&elsewhere).unwrap();
-    let nodes = network.run("node list").expect(0).json();
+    let nodes = network.ok("node list");
     let node = &listed(&nodes)[0];
     let contact = format!("{}@{} --key ../client.key", text(&node["key"]), text(&node["address"]));
     let from_elsewhere = |source: &str| {
@@ -96,9 +96,9 @@ fn every_kind_of_source_gives_the_same_segments() {
     from_elsewhere("../node1");
     fs::rename(network.path("hidden.key"), network.path("client.key")).unwrap();
 
-    let backup = text(&network.run("backup create").expect(0).json()["backup"]);
+    let backup = text(&network.ok("backup create")["backup"]);
     network.down();
-    network.run("export node1 --out chain").expect(0);
+    network.ok("export node1 --out chain");
     let exports = ["../chain", "../chain --genesis ../genesis.toml"];
     exports
         .into_iter()
@@ -138,14 +138,14 @@ fn a_repeated_run_adds_what_is_new_and_an_imported_archive_becomes_a_node() {
     assert_eq!(relation("old --against archive"), "shorter");
 
     let import = "import archive --genesis genesis.toml --dir imported";
-    assert_eq!(network.run(import).expect(0).json()["transactions"], "8");
+    assert_eq!(network.ok(import)["transactions"], "8");
     let address = free_address();
     let restore = format!("backup restore imported spare --genesis genesis.toml --name spare --address {address}");
     network.run(&restore).expect(0);
     let _spare = daemon::start(network.dir(), "spare");
-    network.run("node add spare/node.pub.toml").expect(0);
+    network.ok("node add spare/node.pub.toml");
     // It gets a vote only once it has kept up with the others.
-    network.run("node promote spare").expect(0);
+    network.ok("node promote spare");
     let last = write(&network, 1);
     create(&network, "spare", "archive");
     verify(&network, &format!("archive --expect {}", block_of(&last))).expect(0);
@@ -220,7 +220,7 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     network
         .run("archive create node1 --to no-manifest --segment-blocks 8")
         .expect(1);
-    network.run("archive create node1 --to no-manifest").expect(0);
+    network.ok("archive create node1 --to no-manifest");
     let manifest = |place| fs::read(file(place, MANIFEST)).unwrap();
     assert_eq!(manifest("no-manifest"), manifest("sound"));
     for place in ["gaps", "flipped"] {
@@ -229,14 +229,12 @@ fn an_archive_is_verified_and_its_damage_is_found_and_repaired() {
     }
 
     // An archive can end with a transaction whose certificate is in a seal. Its copy then has to wait for a block with one.
-    network
-        .run("archive create sound --to single --segment-blocks 1")
-        .expect(0);
+    network.ok("archive create sound --to single --segment-blocks 1");
     for height in number(&last["height"]) + 1..=number(&copy["height"]) {
         fs::remove_file(file("single", &format!("{height:012}-{height:012}.qseg"))).unwrap();
     }
     fs::remove_file(file("single", MANIFEST)).unwrap();
-    network.run("archive create short --to single").expect(0);
+    network.ok("archive create short --to single");
     assert_eq!(
         verify(&network, "single --certified").expect(0).json()["certified"],
         last["height"]
@@ -268,13 +266,13 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
     for (place, count) in [("short", 1), ("long", 5)] {
         fs::remove_dir_all(network.path("node1")).unwrap();
         copy("before", "node1");
-        network.run("network up --detach").expect(0);
+        network.ok("network up --detach");
         write(&network, count);
         create(&network, "node1", place);
         network.down();
     }
     let before = [list(&network, "short"), list(&network, "long")];
-    network.run("export node1 --out chain").expect(0);
+    network.ok("export node1 --out chain");
     copy("chain", "changed");
     flip_byte(&network, "changed", network.read("chain").len() / 2);
     fs::create_dir(network.path("empty")).unwrap();
@@ -369,19 +367,15 @@ fn a_pruned_node_continues_an_archive_but_cannot_start_one() {
 #[test]
 fn a_network_without_certificates_is_archived() {
     let network = crate::organisations::Network::found_with(&["acme", "bank"], &["--without-certificates"]);
-    let last = network.ok(&["tx", "put", "key", "value"]);
-    network
-        .run("archive create bank --to archive --segment-blocks 1")
-        .expect(0);
-    let verify = [
-        "verify",
-        "archive",
-        "--genesis",
-        "genesis.toml",
-        "--expect",
-        &block_of(&last),
-    ];
-    assert_eq!(network.quipu(&verify).expect(0).json()["certified"], Value::Null);
+    let last = network.ok("tx put key value");
+    network.ok("archive create bank --to archive --segment-blocks 1");
+    assert_eq!(
+        network.ok(&format!(
+            "verify archive --genesis genesis.toml --expect {}",
+            block_of(&last)
+        ))["certified"],
+        Value::Null
+    );
 
     let next = number(&last["height"]) + 1;
     fs::remove_file(network.path(&format!("archive/{next:012}-{next:012}.qseg"))).unwrap();

@@ -13,7 +13,7 @@ use crate::site::{Site, compile_library, replace_file, surroundings};
 #[track_caller]
 fn wait_for_doctor(site: &Site, verdict: &str, detail: &str) {
     wait_for("doctor gives the verdict", || {
-        let report = site.quipu("doctor a").json();
+        let report = site.run("doctor a").json();
         let check = report["checks"].row("check", "archive");
         let is_expected = check["verdict"] == verdict && text(&check["detail"]).contains(detail);
         is_expected.then_some(()).ok_or_else(|| check.to_string())
@@ -72,7 +72,7 @@ mod full_tier {
 
         for (error, code) in [(Errno::NOTSUP, 0), (Errno::IO, 1)] {
             fail_fsync_with(&mut site, error);
-            site.quipu(&format!("archive create a --to share/{code}")).expect(code);
+            site.run(&format!("archive create a --to share/{code}")).expect(code);
         }
     }
 
@@ -130,7 +130,7 @@ mod full_tier {
         site.kill("a");
         let head = wait_for("the command uploads", || {
             let options = "--s3-addressing virtual --s3-sse AES256 --s3-timeout 500ms --s3-retries 0";
-            let failed = site.quipu(&format!(
+            let failed = site.run(&format!(
                 "archive create a --to s3://ledger/command --s3-endpoint {endpoint} {options}"
             ));
             assert_eq!(failed.expect(1).error().0, "archive_unavailable");
@@ -146,24 +146,18 @@ mod full_tier {
         std::os::unix::fs::symlink(site.path("share"), site.path("a/backups")).unwrap();
         site.start("a");
         site.put("key");
-        let backup = text(
-            &site
-                .quipu("backup create --node a --key administrator.key")
-                .expect(0)
-                .json()["backup"],
-        );
+        let backup = text(&site.ok("backup create --node a --key administrator.key")["backup"]);
         site.kill("a");
         assert!(backup.contains("/share/"), "{backup}");
-        site.quipu(&format!("backup verify {backup} --genesis genesis.toml"))
-            .expect(0);
+        site.ok(&format!("backup verify {backup} --genesis genesis.toml"));
         let restore = |dir: &str| format!("backup restore {backup} {dir} --genesis genesis.toml --address 127.0.0.1:1");
-        site.quipu(&restore("share/node")).expect(1);
-        site.quipu(&restore("node")).expect(0);
+        site.run(&restore("share/node")).expect(1);
+        site.run(&restore("node")).expect(0);
         for (error, code) in [(Errno::INVAL, 0), (Errno::NOTSUP, 0), (Errno::IO, 1)] {
             fail_fsync_with(&mut site, error);
             let commands = ["export a --out", "export a --format parquet --out", "key generate"];
             for (number, command) in commands.iter().enumerate() {
-                site.quipu(&format!("{command} share/{number}-{}", error.raw_os_error()))
+                site.run(&format!("{command} share/{number}-{}", error.raw_os_error()))
                     .expect(code);
             }
         }
@@ -192,7 +186,7 @@ mod full_tier {
         let mut site = site_with_share();
         site.start("a");
         site.put("key");
-        site.quipu("archive create a --to share/a --segment-blocks 1").expect(0);
+        site.ok("archive create a --to share/a --segment-blocks 1");
         site.kill("a");
         site.write("hang", "");
         wait_for_doctor(&site, "wrong", "check for a hung mount");

@@ -79,9 +79,7 @@ fn a_backup_under_load_is_sound_and_becomes_a_node_with_a_new_identity() {
     assert_eq!(refused.error().0, "stranger");
     let _spare = daemon::start(network.dir(), "elsewhere/spare");
     let name = text(&spare["name"]);
-    network
-        .run(&format!("node replace {name} elsewhere/spare/node.pub.toml"))
-        .expect(0);
+    network.ok(&format!("node replace {name} elsewhere/spare/node.pub.toml"));
     // It gets a vote only once it has kept up with the others.
     network.quipu(&["node", "promote", &name]).expect(0);
 }
@@ -107,16 +105,16 @@ fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away(n
     let folder = network.path("node1/backups");
     assert!(!folder.exists(), "a refused request leaves no trace");
 
-    let create = || network.quipu(&["backup", "create", "--node", "node1"]);
+    let create = || network.run("backup create --node node1");
     let first = text(&create().expect(0).json()["backup"]);
     // Killed in the midst of several; whatever has a name then is whole.
     for pause in [5, 20, 60] {
         let mut command = network.command(&["backup", "create", "--node", "node1", "--timeout", "1s"]);
         let mut asking = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         std::thread::sleep(std::time::Duration::from_millis(pause));
-        network.quipu(&["network", "stop", "node1", "--kill"]).expect(0);
+        network.ok("network stop node1 --kill");
         asking.wait().unwrap();
-        network.quipu(&["network", "start", "node1"]).expect(0);
+        network.ok("network start node1");
     }
     let public = network.read_text("node1/node.pub.toml");
     let incarnation = public.lines().find(|line| line.starts_with("incarnation")).unwrap();
@@ -149,8 +147,8 @@ fn only_the_administrator_gets_one_and_what_a_killed_node_left_is_cleared_away(n
 type Spoil<'s> = (&'s str, &'s str, &'s str, &'s dyn Fn(&Path));
 
 fn damage_is_named_and_nothing_is_restored(network: &Network) {
-    network.quipu(&["tx", "put", "colour", "red"]).expect(0);
-    let made = network.quipu(&["backup", "create"]).expect(0).json();
+    network.ok("tx put colour red");
+    let made = network.ok("backup create");
     let backup = PathBuf::from(text(&made["backup"]));
     let table = names(backup.join("data"))
         .into_iter()

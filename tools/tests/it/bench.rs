@@ -167,12 +167,10 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
         ("--local-reads", "leave out --local-reads"),
         ("--through node9", "no node 'node9'"),
     ] {
-        let refused = network
-            .quipu(&words(&format!("bench --workload payments {options}")))
-            .expect(2);
+        let refused = network.run(&format!("bench --workload payments {options}")).expect(2);
         assert!(refused.err.contains(expected), "{options}: {}", refused.err);
     }
-    network.quipu(&["bench", "--hot", "5"]).expect(2);
+    network.run("bench --hot 5").expect(2);
 
     // With this little memory, some payments are signed during the run.
     let first = "--workload payments --key-count 150 --transactions 1100 --clients 64 --memory 1 --html report.html";
@@ -274,7 +272,7 @@ fn a_closed_loop_reports_its_rate_and_latency(network: &Network) {
 #[test]
 fn senders_take_turns_and_random_keys_are_new_in_every_run() {
     let network = Network::up(1);
-    let members = || network.quipu(&["member", "list"]).expect(0).json();
+    let members = || network.ok("member list");
     let before = members();
     let outsider = "--network genesis.toml --key client.key";
     for (options, code, expected) in [
@@ -312,7 +310,7 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
             "2.key: the key is not a member's",
         ),
     ] {
-        let refused = network.quipu(&words(&format!("bench {options}"))).expect(code);
+        let refused = network.run(&format!("bench {options}")).expect(code);
         assert!(refused.err.contains(expected), "{options}: {}", refused.err);
     }
     assert_eq!(members(), before, "a refused command changes no member");
@@ -352,7 +350,7 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
         assert_eq!(members(), added);
     }
 
-    let scan = network.quipu(&["scan", "bench/shared/"]).expect(0).json();
+    let scan = network.ok("scan bench/shared/");
     let mut writes = std::collections::BTreeMap::new();
     for entry in scan["entries"].rows() {
         let key = text(&entry["key"]);
@@ -370,9 +368,7 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
     assert_eq!(senders[..3], senders[3..]);
     assert_eq!(std::collections::BTreeSet::from_iter(&senders).len(), 3, "{senders:?}");
 
-    let repeated = network
-        .quipu(&words("bench --senders 3 --key bench-senders/3.key"))
-        .expect(2);
+    let repeated = network.run("bench --senders 3 --key bench-senders/3.key").expect(2);
     assert!(
         repeated.err.contains("an earlier sender has the same key"),
         "{}",
@@ -381,18 +377,14 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
 
     if runs == 2 {
         // Only a chain with a policy refuses to give a revoked member's name out again.
-        network
-            .quipu(&words("namespace add cash --policy assets --writers everyone"))
-            .expect(0);
-        let last = text(&network.quipu(&words("key show bench-senders/3.key")).expect(0).json()["public"]);
-        network
-            .quipu(&["member", "revoke", &format!("bench-{last:.16}")])
-            .expect(0);
-        let revoked = network.quipu(&words("bench --senders 3")).expect(1).err;
+        network.ok("namespace add cash --policy assets --writers everyone");
+        let last = text(&network.ok("key show bench-senders/3.key")["public"]);
+        network.ok(&format!("member revoke bench-{last:.16}"));
+        let revoked = network.run("bench --senders 3").expect(1).err;
         assert!(revoked.contains("3.key") && !revoked.contains("2.key"), "{revoked}");
         // The second sender stays a member, but its key is lost.
         std::fs::remove_dir_all(network.path("bench-senders")).unwrap();
-        let too_many = network.quipu(&words("bench --senders 4096")).expect(2).err;
+        let too_many = network.run("bench --senders 4096").expect(2).err;
         assert!(too_many.contains("lower --senders to 4095"), "{too_many}");
     }
 }
@@ -425,9 +417,7 @@ fn a_network_that_is_offered_far_too_much_says_busy_keeps_its_leader_and_serves_
     let file = network.path("modest.key");
     let file = file.to_str().unwrap();
     let key = network.quipu(&["key", "generate", file]).expect(0).json();
-    network
-        .quipu(&["member", "add", "modest", &text(&key["public"]), "--role", "writer"])
-        .expect(0);
+    network.ok(&format!("member add modest {} --role writer", text(&key["public"])));
     let leader = network.leader();
     // The quick tier's nodes are not optimised, so less load is already several times what they can take.
     let rate = by_tier(20_000, 40_000);

@@ -81,11 +81,7 @@ fn an_edit_after_signing_is_told() {
     let dir = tempfile::tempdir().unwrap();
     let file = organisation(dir.path(), "acme", 7001).display().to_string();
     quipu(dir.path(), &["genesis", "new", "--name", "solo", &file]).expect(0);
-    quipu(
-        dir.path(),
-        &["genesis", "sign", "genesis.toml", "--key", "acme/admin.key"],
-    )
-    .expect(0);
+    quipu(dir.path(), &words("genesis sign genesis.toml --key acme/admin.key")).expect(0);
     quipu(dir.path(), &["genesis", "check", "genesis.toml"]).expect(0);
     let path = dir.path().join("genesis.toml");
     let edited = std::fs::read_to_string(&path)

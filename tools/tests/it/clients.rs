@@ -46,7 +46,7 @@ fn run_client_tests(folder: &str, runner: &str, files: &str) {
 
     let short_lifetime = Network::found_with(&["acme"], &["--max-lifetime", "10s"]);
     let web = Web::up();
-    short_lifetime.ok(&["tx", "put", "ready", "yes"]);
+    short_lifetime.ok("tx put ready yes");
     // That lifetime is below the default of the Rust client too.
     load::write_while(short_lifetime.dir(), "clerk-acme.key", 1, |count| count < 1);
     let live = format!("{runner} $(grep -l QUIPU_NODES {files})");

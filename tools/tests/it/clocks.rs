@@ -20,7 +20,7 @@ fn booted_a_day_ahead() -> (Site, String) {
 #[test]
 fn one_bad_boot_leaves_the_time_of_the_chain_right() {
     let (mut site, operations) = booted_a_day_ahead();
-    assert_eq!(site.quipu("tx put key value").expect(6).error().0, "expired");
+    assert_eq!(site.run("tx put key value").expect(6).error().0, "expired");
     site.kill("a");
     site.start("a");
     site.put("key");
@@ -33,20 +33,20 @@ fn a_chain_that_is_ahead_is_reported_and_takes_writes() {
     let (mut site, operations) = booted_a_day_ahead();
     // A client with the same wrong clock confirms it.
     site.variables = surroundings(site.dir());
-    site.quipu("tx put poison value --wait certified").expect(0);
+    site.ok("tx put poison value --wait certified");
     site.variables.clear();
     site.kill("a");
     site.start("a");
     // The node can prove the chain's time once it has executed its blocks again.
-    site.quipu("get poison").expect(0);
+    site.ok("get poison");
 
     crate::load::write_while(site.dir(), "client.key", 1, |written| written < 2);
-    site.quipu("tx put key value --save put.tx").expect(0);
-    assert_eq!(site.quipu("tx show put.tx").expect(0).json()["status"], "applied");
+    site.ok("tx put key value --save put.tx");
+    assert_eq!(site.ok("tx show put.tx")["status"], "applied");
     site.write("rows.csv", "key,value\na,1\nb,2\n");
-    site.quipu("tx import rows.csv --key key --value value").expect(0);
-    site.quipu("key generate new.key").expect(0);
-    site.quipu("member add new new.key").expect(0);
+    site.ok("tx import rows.csv --key key --value value");
+    site.ok("key generate new.key");
+    site.ok("member add new new.key");
 
     let ready = http::get(&operations, "/readyz");
     assert_eq!(ready.status, 200, "{ready:?}");
@@ -56,7 +56,7 @@ fn a_chain_that_is_ahead_is_reported_and_takes_writes() {
             .text()
             .contains("\nquipu_chain_time_ahead_seconds 86")
     );
-    let doctor = site.quipu("doctor a").expect(1).json();
+    let doctor = site.run("doctor a").expect(1).json();
     let mut checks = doctor["checks"].as_array().unwrap().iter();
     assert!(checks.any(|check| check["check"] == "chain time" && check["verdict"] == "wrong"));
 }

@@ -17,7 +17,7 @@ fn a_write_that_was_refused_until_the_deadline_ends_with_the_cause() {
     site.start_all();
     // While the node starts, or if the machine stalls, the deadline can interrupt an attempt.
     quipu_testkit::wait_until("the command names the full disk and the transaction", || {
-        let output = site.quipu("tx put key value --timeout 1s");
+        let output = site.run("tx put key value --timeout 1s");
         output.code != Some(0) && output.error().0 == "disk_full" && output.err.contains("quipu tx show")
     });
 }
@@ -95,7 +95,7 @@ for await (const { kind, data } of new Client(process.argv.slice(1)).watch({ fro
 
     /// Writes a key, and expects each watch to show every block up to that one exactly once.
     fn write_and_check(site: &Site, watches: &[Watch]) -> Height {
-        let height = number(&site.quipu("tx put key value --timeout 60s").expect(0).json()["height"]);
+        let height = number(&site.ok("tx put key value --timeout 60s")["height"]);
         for watch in watches {
             let height_of = |line: &str| line.split_whitespace().next()?.parse::<u64>().ok();
             let shown = || Vec::from_iter(watch.log().lines().filter_map(height_of));
@@ -125,7 +125,7 @@ for await (const { kind, data } of new Client(process.argv.slice(1)).watch({ fro
         }
         write_and_check(&site, &watches);
         let written = write_and_check(&site, &watches);
-        let once = site.quipu(&format!("watch --from {written} --once --limit 1"));
+        let once = site.run(&format!("watch --from {written} --once --limit 1"));
         assert_eq!(number(&once.expect(0).json()["height"]), written.0);
 
         let runtime = quipu_client::transport::runtime().unwrap();

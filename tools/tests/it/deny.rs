@@ -42,9 +42,9 @@ fn three_of_four_nodes_deny_the_leader_by_a_reload_and_remove_it() {
     });
     site.put("after");
     assert!(readiness(&denied).contains("no leader is known"));
-    let doctor = site.quipu(&format!("doctor {denied}"));
+    let doctor = site.run(&format!("doctor {denied}"));
     assert!(doctor.out.contains("own key"), "{}", doctor.out);
-    let doctor = site.quipu(&format!("doctor {}", honest[0]));
+    let doctor = site.run(&format!("doctor {}", honest[0]));
     assert!(
         doctor
             .out
@@ -53,8 +53,8 @@ fn three_of_four_nodes_deny_the_leader_by_a_reload_and_remove_it() {
         doctor.out
     );
 
-    site.quipu(&format!("node remove {denied}")).expect(0);
-    site.quipu("tx put removed value --wait certified").expect(0);
+    site.ok(&format!("node remove {denied}"));
+    site.ok("tx put removed value --wait certified");
     fs::write(site.path(honest[1]).join("contradiction-7"), "").unwrap();
     wait_until("a saved fork is a warning", || {
         readiness(honest[1]).contains("contradiction-7")

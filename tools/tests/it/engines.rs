@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::run::Rows as _;
 use crate::run::network::{Network, listed};
-use crate::run::{daemon, text, words};
+use crate::run::{daemon, text};
 
 /// One field of every node.
 fn column(status: &Value, field: &str) -> Value {
@@ -26,7 +26,7 @@ fn up_sets_keeps_and_changes_the_engine() {
     let up = |options: &[&str]| network.quipu(&[&["network", "up", "--nodes", "1", "--detach"], options].concat());
     let first = up(&["--engine", "paxos"]).expect(0).json();
     assert_eq!(column(&first, "engine"), json!(["paxos"]));
-    network.quipu(&["tx", "put", "colour", "red"]).expect(0);
+    network.ok("tx put colour red");
     for options in [&[][..], &["--engine", "paxos"]] {
         let same = up(options).expect(0).json();
         assert_eq!(column(&same, "engine"), json!(["paxos"]));
@@ -37,7 +37,7 @@ fn up_sets_keeps_and_changes_the_engine() {
         column(&up(&["--engine", "raft"]).expect(0).json(), "engine"),
         json!(["raft"])
     );
-    assert_eq!(network.quipu(&["get", "colour"]).expect(0).json()["value"], "red");
+    assert_eq!(network.ok("get colour")["value"], "red");
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
     assert_eq!(healthy["cut_links"], json!([]));
 
     // node3 moves to an address that only node2 knows. node1 and the clients learn about it through node2.
-    let node3 = network.quipu(&["node", "list"]).expect(0).json()["nodes"][2].clone();
+    let node3 = network.ok("node list")["nodes"][2].clone();
     let (key, address) = (text(&node3["key"]), text(&node3["address"]));
     let moved = address.replace("127.0.0.1", "127.0.0.2");
     network.down();
@@ -63,14 +63,15 @@ fn a_cut_link_and_mixed_engines_are_shown_everywhere() {
     let _daemons = ["node1", "node2", "node3"].map(|node| daemon::start(network.dir(), node));
     let line = json!([["node2"], ["node1", "node3"], ["node2"]]);
     // With the genesis file, the command does not take the unreachable node for a stopped one.
-    let remote = words("--network genesis.toml network status --key client.key --timeout 500ms");
-    let cut = wait_for_links(&line, || network.quipu(&remote).expect(0).json());
+    let cut = wait_for_links(&line, || {
+        network.ok("--network genesis.toml network status --key client.key --timeout 500ms")
+    });
     assert_eq!(column(&cut, "engine"), json!(["raft", "raft", "paxos"]));
     assert_eq!(cut["cut_links"], json!([["node1", "node3"]]));
 
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let doctor = network.quipu(&["doctor", "node2"]).json();
+            let doctor = network.run("doctor node2").json();
             let check = |name: &str| {
                 let check = doctor["checks"].row("check", name);
                 (text(&check["verdict"]), text(&check["detail"]))

@@ -8,14 +8,14 @@ use quipu_ledger::store::{LogChange, Store, StoreOptions};
 
 use crate::export::expect_same_end;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, node_program, said, text};
+use crate::run::{CommandOutput, node_program, said, text, words};
 
 const VERIFY: [&str; 4] = ["verify", "node1", "--genesis", "genesis.toml"];
 
 /// A stopped network of one node with one key.
 fn stopped() -> Network {
     let network = Network::up(1);
-    network.run("tx put colour red --wait certified").expect(0);
+    network.ok("tx put colour red --wait certified");
     network.down();
     network
 }
@@ -115,17 +115,10 @@ fn an_io_error_is_not_a_failed_verification_but_a_missing_table_is(network: &Net
         for when in ["1+", "4+"] {
             let inject = format!("inject=pread64:error=EIO:when={when}");
             let strace = [
-                "strace",
-                "-f",
-                "-o",
-                "trace",
-                "-e",
-                "trace=pread64",
-                "-e",
-                &inject,
-                "-P",
-                table,
-            ];
+                words("strace -f -o trace -e trace=pread64 -e"),
+                vec![&inject, "-P", table],
+            ]
+            .concat();
             for words in [&VERIFY[..], &["export", "node1", "--out", "chain"]] {
                 let said = wrapped(network, &strace, words);
                 let _none = fs::remove_file(network.path("chain"));

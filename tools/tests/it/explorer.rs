@@ -19,12 +19,9 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
     if !node_js_is_there(TYPESCRIPT) || !node_js_is_there(TESTS) {
         return;
     }
-    let shards = Network::none();
-    let web = std::thread::scope(|scope| {
-        let up = ["network", "up", "--shards", "2", "--nodes", "1", "--detach"];
-        let shards = &shards;
-        scope.spawn(move || drop(shards.quipu(&up).expect(0)));
-        Web::up()
+    let (shards, web) = std::thread::scope(|scope| {
+        let (shards, web) = (scope.spawn(|| Network::sharded(2)), Web::up());
+        (shards.join().unwrap(), web)
     });
     // The tests write with the client.
     compile_client();

@@ -7,16 +7,15 @@ use serde_json::{Value, json};
 
 use crate::run::daemon::{self, free_address};
 use crate::run::network::Network;
-use crate::run::{CommandOutput, said, text, words};
+use crate::run::{CommandOutput, said, text};
 
 #[test]
 fn a_chain_is_exported_verified_and_imported() {
     let network = Network::up(3);
-    network.quipu(&["tx", "put", "colour", "red"]).expect(0);
-    network.quipu(&["tx", "put", "--if-absent", "colour", "blue"]).expect(6);
-    let put = ["tx", "put", "--hex", "ff00", "00ff", "--wait", "certified"];
-    network.quipu(&put).expect(0);
-    let busy = network.quipu(&["export", "node1", "--out", "chain"]).expect(1);
+    network.ok("tx put colour red");
+    network.run("tx put --if-absent colour blue").expect(6);
+    network.ok("tx put --hex ff00 00ff --wait certified");
+    let busy = network.run("export node1 --out chain").expect(1);
     assert_eq!(busy.error().0, "in_use");
     network.down();
 
@@ -43,7 +42,7 @@ pub(crate) fn expect_same_end(export: &Value, copy: &Value) {
 }
 
 fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing(network: &Network) {
-    let told = network.quipu(&["export", "node1", "--out", "chain"]).expect(0).json();
+    let told = network.ok("export node1 --out chain");
     let copy = network.verify("node1").expect(0).json();
     expect_same_end(&told, &copy);
     assert_eq!(told["transactions"], copy["transactions"]);
@@ -58,10 +57,10 @@ fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing(network: &Network) 
     drop(gone.stdout.take());
     assert_eq!(gone.wait().unwrap().code(), Some(0));
 
-    let again = network.quipu(&["export", "node2", "--out", "chain"]).expect(1);
+    let again = network.run("export node2 --out chain").expect(1);
     assert_eq!(again.error().0, "exists");
     assert_eq!(network.read("chain"), bytes);
-    let nothing = network.quipu(&["export", "genesis.toml", "--out", "other"]).expect(1);
+    let nothing = network.run("export genesis.toml --out other").expect(1);
     assert_eq!(nothing.error().0, "no_store");
     assert!(
         names(network.dir())
@@ -71,7 +70,7 @@ fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing(network: &Network) 
 }
 
 fn lines_hold_every_block_with_its_transactions_and_what_came_of_them(network: &Network) {
-    network.run("export node1 --format ndjson --out lines").expect(0);
+    network.ok("export node1 --format ndjson --out lines");
     let lines = String::from_utf8(network.read("lines")).unwrap();
     let blocks: Vec<Value> = lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     for (height, block) in blocks.iter().enumerate() {
@@ -125,8 +124,9 @@ fn an_export_is_verified_as_it_is_and_nothing_is_made_of_a_false_one(network: &N
         let mut unheard = unheard.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         drop(unheard.stdout.take());
         assert_eq!(unheard.wait().unwrap().code(), Some(3));
-        let import = ["import", file, "--genesis", "genesis.toml", "--dir", "imported"];
-        let refused = network.quipu(&import).expect(3);
+        let refused = network
+            .run(&format!("import {file} --genesis genesis.toml --dir imported"))
+            .expect(3);
         assert_eq!(refused.error().0, "verification_failed");
         assert_eq!(refused.json()["ok"], false, "what was found is told");
         assert!(
@@ -145,17 +145,16 @@ fn an_imported_chain_becomes_a_node_of_the_network(network: &Network) {
     assert_eq!((&made["dir"], &made["ok"]), (&json!("imported"), &json!(true)));
     let again = network.quipu(&import).expect(1);
     assert_eq!(again.error().0, "exists");
-    let backup = ["backup", "verify", "imported", "--genesis", "genesis.toml"];
-    assert_eq!(network.quipu(&backup).expect(0).json()["tip"], made["tip"]);
+    assert_eq!(
+        network.ok("backup verify imported --genesis genesis.toml")["tip"],
+        made["tip"]
+    );
 
-    let restore = words("backup restore imported spare --genesis genesis.toml --name spare");
-    let address = free_address();
-    network
-        .quipu(&[&restore[..], &["--address", &address]].concat())
-        .expect(0);
-    network.quipu(&["network", "up", "--detach"]).expect(0);
+    let restore = "backup restore imported spare --genesis genesis.toml --name spare";
+    network.ok(&format!("{restore} --address {}", free_address()));
+    network.ok("network up --detach");
     let _spare = daemon::start(network.dir(), "spare");
-    network.quipu(&["node", "add", "spare/node.pub.toml"]).expect(0);
+    network.ok("node add spare/node.pub.toml");
     // It gets a vote only once it has kept up with the others.
-    network.quipu(&["node", "promote", "spare"]).expect(0);
+    network.ok("node promote spare");
 }

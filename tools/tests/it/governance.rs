@@ -45,10 +45,10 @@ impl Consortium {
     /// the genesis nor another key. Returns what `request show` said there.
     fn approve_apart(&self, change: &str, administrators: &[&str]) -> Value {
         let _ = fs::remove_file(self.path("request"));
-        self.ok(&words(&format!(
+        self.ok(&format!(
             "{change} --sign request --administrator {}.key",
             administrators[0]
-        )));
+        ));
         let mut shown = Value::Null;
         for name in &administrators[1..] {
             let desk = tempfile::tempdir().unwrap();
@@ -63,7 +63,7 @@ impl Consortium {
 
     fn change_apart(&self, change: &str, administrators: &[&str]) -> Value {
         let shown = self.approve_apart(change, administrators);
-        let sent = self.ok(&words("request send request"));
+        let sent = self.ok("request send request");
         assert_eq!(sent["changes"], shown["changes"]);
         shown
     }
@@ -94,7 +94,7 @@ fn a_consortium_admits_a_partner_replaces_a_key_and_removes_a_founder() {
     share_a_namespace(&network);
     replace_the_key_of_bank(&network);
     remove_city(&network);
-    let last = network.ok(&words("tx put last value --wait certified"));
+    let last = network.ok("tx put last value --wait certified");
     let last: u64 = text(&last["height"]).parse().unwrap();
     expect_removed_keys_refused(&network);
 
@@ -104,7 +104,7 @@ fn a_consortium_admits_a_partner_replaces_a_key_and_removes_a_founder() {
     assert!(height(&reports[1]) >= last, "the new node has the chain");
     assert!(height(&reports[2]) < last, "the removed node got no more blocks");
     if python_is_there() {
-        network.run("export dune --out chain").expect(0);
+        network.ok("export dune --out chain");
         let verified = network.verify_py(&["export", "chain"]).expect(0);
         assert!(verified.out.contains("as a majority has signed"), "{}", verified.out);
     }
@@ -116,13 +116,13 @@ fn expect_skipped_slots_reported(network: &Consortium) {
     let mut file = RequestFile::<SignedRequest>::read(&network.path("request")).unwrap();
     file.signed.request.membership.next_slot = Slot(u32::MAX);
     file.replace(&network.path("request"), &[]).unwrap();
-    let shown = network.run("request show request").expect(0).json();
+    let shown = network.ok("request show request");
     assert_warns(&shown, "do not approve this request: the change skips node slots");
 }
 
 fn admit_dune(network: &mut Consortium) {
     for name in ["dune", "clerk-dune", "auditor-dune"] {
-        network.run(&format!("key generate {name}.key")).expect(0);
+        network.ok(&format!("key generate {name}.key"));
     }
     network.init("dune");
     let describe = "genesis organisation dune --administrator dune.key --node dune/node.pub.toml --out dune.toml \
@@ -144,8 +144,8 @@ fn admit_dune(network: &mut Consortium) {
     // The new threshold applies, and the new organisation counts towards it.
     network.approve_apart("node promote dune", &["acme", "bank"]);
     assert_refused(network.run("request send request"), 6, "2 approvals, 3 are needed");
-    network.run("request sign request --administrator dune.key").expect(0);
-    network.ok(&words("request send request"));
+    network.ok("request sign request --administrator dune.key");
+    network.ok("request send request");
 }
 
 fn share_a_namespace(network: &Consortium) {
@@ -155,13 +155,13 @@ fn share_a_namespace(network: &Consortium) {
     put("clerk-city").expect(0);
     put("clerk-dune").expect(0);
     assert_refused(put("clerk-acme"), 6, "may not write");
-    let read = network.run("get deal --namespace trade").expect(0).json();
+    let read = network.ok("get deal --namespace trade");
     assert_eq!(read["value"], "clerk-dune");
 }
 
 /// The key has leaked, and bank does not take part in replacing it.
 fn replace_the_key_of_bank(network: &Consortium) {
-    network.run("key generate bank-2.key").expect(0);
+    network.ok("key generate bank-2.key");
     let (old, new) = (network.secret("bank").public(), network.secret("bank-2").public());
     let shown = network.change_apart(&format!("organisation rotate bank {new}"), &["acme", "city", "dune"]);
     let line = format!("the administrator's key of organisation bank becomes {new}, was {old}");
@@ -170,10 +170,10 @@ fn replace_the_key_of_bank(network: &Consortium) {
 
 fn remove_city(network: &Consortium) {
     // The harder case: the node that leaves is the leader.
-    network.ok(&words("node transfer-leader city --administrator acme.key"));
+    network.ok("node transfer-leader city --administrator acme.key");
     let shown = network.change_apart("organisation remove city", &["bank-2", "acme", "dune"]);
     assert_warns(&shown, "every administrator (3 of 3)");
-    let list = |what: &str| network.ok(&[what, "list"])[format!("{what}s")].clone();
+    let list = |what: &str| network.ok(&format!("{what} list"))[format!("{what}s")].clone();
     let organisations = list("organisation");
     assert_eq!(column(&organisations, "name"), json!(["acme", "bank", "dune"]));
     assert_eq!(organisations[2]["members"], json!(["auditor-dune", "clerk-dune"]));
@@ -217,7 +217,7 @@ fn expect_removed_keys_refused(network: &Consortium) {
         let signature = network.secret(name).sign(&file.signed.request.hash());
         file.signed.approvals.insert(1, (name.to_owned(), signature));
         file.replace(&network.path("request"), &[]).unwrap();
-        let shown = network.run("request show request").expect(0).json();
+        let shown = network.ok("request show request");
         assert_warns(&shown, &format!("the approval of '{name}' is not valid"));
         assert_refused(network.run("request send request"), 6, refusal);
     }

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::json;
 
 use crate::run::network::Network;
-use crate::run::{CommandOutput, quipu, quipu_json, text};
+use crate::run::{CommandOutput, quipu, quipu_json, text, words};
 
 /// Runs `command` with `input` in a pipe as its standard input.
 fn piped(mut command: Command, input: &str) -> CommandOutput {
@@ -30,7 +30,7 @@ fn a_dry_run_needs_no_network_and_writes_nothing() {
         format!("\u{feff}Prices;\r\nid;price\r\n{rows}"),
     )
     .unwrap();
-    let words = crate::run::words("tx import rows.json --key id --value price --dry-run --save signed");
+    let words = words("tx import rows.json --key id --value price --dry-run --save signed");
 
     let report = quipu_json(dir.path(), &words).expect(0).json();
     let detected = json!({
@@ -68,9 +68,7 @@ fn a_dry_run_needs_no_network_and_writes_nothing() {
 #[test]
 fn standard_input_is_checked_whole_then_sent_and_can_be_resumed() {
     let network = Network::up(1);
-    let words = [
-        "tx", "import", "-", "--key", "id", "--value", "v", "--save", "signed", "--resume",
-    ];
+    let words = words("tx import - --key id --value v --save signed --resume");
     let import = |input: &str| piped(network.command(&words), input);
 
     // More than is read from the pipe at once, so that the error is in a later part.
@@ -80,7 +78,7 @@ fn standard_input_is_checked_whole_then_sent_and_can_be_resumed() {
         message.starts_with("standard input: line 10002 opens a quoted field"),
         "{message}"
     );
-    network.quipu(&["get", "K0"]).expect(4);
+    network.run("get K0").expect(4);
     assert!(!network.path("signed").exists());
 
     // The saved transactions of the first rows are what an interrupted import leaves.

@@ -55,18 +55,16 @@ fn a_network_works_with_public_key_files_and_group_readable_keys() {
     let dir = network.dir();
     generate(dir, "old");
     generate(dir, "new");
-    let add = ["member", "add", "clerk", "old.pem", "--role", "writer"];
-    network.quipu(&add).expect(0);
-    network.quipu(&["member", "rotate", "clerk", "new.hex"]).expect(0);
+    network.ok("member add clerk old.pem --role writer");
+    network.ok("member rotate clerk new.hex");
     chmod(&dir.join("new.key"), 0o440);
-    network.quipu(&["tx", "put", "a", "1", "--key", "new.key"]).expect(0);
+    network.ok("tx put a 1 --key new.key");
 
     openssl(dir, "pkey -in node1/node.key -pubout -out node1.pem");
-    let nodes = network.quipu(&["node", "list"]).expect(0).json();
+    let nodes = network.ok("node list");
     let contact = format!("node1.pem@{}", text(&nodes["nodes"][0]["address"]));
     network.quipu(&["get", "a", "--contact", &contact]).expect(0);
-    let verify = ["verify", &contact, "--genesis", "genesis.toml", "--key", "new.key"];
-    network.quipu(&verify).expect(0);
+    network.ok(&format!("verify {contact} --genesis genesis.toml --key new.key"));
 
     network.down();
     openssl(dir, "req -x509 -subj /CN=test -key old.key -out node1/tls.pem");
@@ -74,7 +72,7 @@ fn a_network_works_with_public_key_files_and_group_readable_keys() {
     let tls = "[http.tls]\ncertificate = \"tls.pem\"\nkey = \"../old.key\"\n";
     fs::write(dir.join("node1/node.toml"), format!("{config}\n{tls}")).unwrap();
     let verdict = |check: &str| {
-        let report = network.quipu(&["doctor", "node1"]).json();
+        let report = network.run("doctor node1").json();
         let found = report["checks"].rows().iter().find(|found| found["check"] == check);
         found.map(|found| text(&found["verdict"]))
     };
@@ -108,6 +106,6 @@ mod full_tier {
         assert!(from_argument.err.contains("--passphrase-file") && !from_argument.err.contains("flax"));
 
         let restore = "backup restore x y --name y --genesis z --address 127.0.0.1:9 --passphrase-file absent";
-        assert_eq!(site.quipu(restore).expect(1).error().0, "passphrase");
+        assert_eq!(site.run(restore).expect(1).error().0, "passphrase");
     }
 }

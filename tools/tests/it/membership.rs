@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::run::daemon;
 use crate::run::network::{Network, listed};
-use crate::run::{CommandOutput, said, text};
+use crate::run::{CommandOutput, said, text, words};
 
 /// A network that may lose all nodes of its genesis.
 struct Changing {
@@ -34,13 +34,13 @@ impl Changing {
         changing
     }
 
-    fn quipu(&self, words: &[&str]) -> CommandOutput {
+    fn run(&self, line: &str) -> CommandOutput {
         let contacts = self.contacts.lock().unwrap().join(",");
-        said(self.network.command(words).env("QUIPU_CONTACTS", contacts))
+        said(self.network.command(&words(line)).env("QUIPU_CONTACTS", contacts))
     }
 
     fn nodes(&self) -> Vec<Value> {
-        listed(&self.quipu(&["node", "list"]).expect(0).json()).clone()
+        listed(&self.run("node list").expect(0).json()).clone()
     }
 
     /// Learns the current nodes.
@@ -50,9 +50,9 @@ impl Changing {
         *self.contacts.lock().unwrap() = contacts;
     }
 
-    fn change(&self, words: &[&str]) {
+    fn change(&self, line: &str) {
         let begun = Instant::now();
-        let said = self.quipu(words).expect(0).json();
+        let said = self.run(line).expect(0).json();
         println!("{:>5} ms  {}", begun.elapsed().as_millis(), said["changes"]);
         self.meet();
         let before = self.written.load(Ordering::Relaxed);
@@ -65,7 +65,7 @@ impl Changing {
     fn write_while(&self, more: impl Fn() -> bool) {
         for count in (0..).take_while(|_| more()) {
             let (key, value) = (format!("key{count:05}"), format!("value{count}"));
-            let put = self.quipu(&["tx", "put", &key, &value, "--timeout", "20s"]);
+            let put = self.run(&format!("tx put {key} {value} --timeout 20s"));
             assert_eq!(put.expect(0).json()["status"], "applied");
             self.written.fetch_add(1, Ordering::Relaxed);
             // Without a pause, the starts of the program take a whole core.
@@ -84,19 +84,19 @@ fn a_network_replaces_all_its_nodes_and_keys_while_it_works_and_loses_nothing() 
         daemon::start(dir, name)
     });
     let replace_everything = || {
-        changing.change(&["node", "add", "node4/node.pub.toml", "node5/node.pub.toml"]);
-        changing.change(&["node", "promote", "node4", "node5"]);
+        changing.change("node add node4/node.pub.toml node5/node.pub.toml");
+        changing.change("node promote node4 node5");
         assert_eq!(changing.nodes().len(), 5);
-        changing.change(&["node", "remove", &changing.network.leader()]);
-        changing.change(&["node", "add", "node6/node.pub.toml"]);
-        changing.change(&["node", "promote", "node6"]);
+        changing.change(&format!("node remove {}", changing.network.leader()));
+        changing.change("node add node6/node.pub.toml");
+        changing.change("node promote node6");
         let names: Vec<String> = changing.nodes().iter().map(|node| text(&node["name"])).collect();
         let founders = names.iter().map(String::as_str);
         let founders = founders.filter(|name| ["node1", "node2", "node3"].contains(name));
-        changing.change(&["node", "remove"].into_iter().chain(founders).collect::<Vec<_>>());
+        changing.change(&format!("node remove {}", Vec::from_iter(founders).join(" ")));
         for name in ["node4", "node5", "node6"].into_iter().take(by_tier(1, 3)) {
             daemon::daemon(dir, &["rotate", "--dir", name]).expect(0);
-            changing.change(&["node", "rotate", name, &format!("{name}/node.next.pub.toml")]);
+            changing.change(&format!("node rotate {name} {name}/node.next.pub.toml"));
         }
     };
     std::thread::scope(|scope| {
@@ -105,7 +105,7 @@ fn a_network_replaces_all_its_nodes_and_keys_while_it_works_and_loses_nothing() 
     });
     let written = changing.written.load(Ordering::Relaxed);
     assert!(written > 20, "the load made progress");
-    let scan = changing.quipu(&["scan", "--limit", "100000"]).expect(0).json();
+    let scan = changing.run("scan --limit 100000").expect(0).json();
     let entries = scan["entries"].as_array().unwrap().iter();
     let found = Vec::from_iter(entries.map(|entry| (text(&entry["key"]), text(&entry["value"]))));
     let expected = (0..written).map(|count| (format!("key{count:05}"), format!("value{count}")));
@@ -115,7 +115,7 @@ fn a_network_replaces_all_its_nodes_and_keys_while_it_works_and_loses_nothing() 
     joining.iter().for_each(Process::stop);
     changing.network.down();
     for copy in (1..=6).map(|number| format!("node{number}/data")) {
-        let verified = changing.quipu(&["verify", &copy, "--genesis", "genesis.toml"]);
+        let verified = changing.run(&format!("verify {copy} --genesis genesis.toml"));
         assert_eq!(verified.expect(0).json()["ok"], true);
     }
 }

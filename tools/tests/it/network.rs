@@ -15,11 +15,7 @@ impl Network {
     /// Stops everything and verifies every copy; answers with the report of the first.
     fn down_and_verify(&self) -> Value {
         self.down();
-        let verify = |node| {
-            let data = format!("{node}/data");
-            let report = self.quipu(&["verify", &data, "--genesis", "genesis.toml"]);
-            report.expect(0).json()
-        };
+        let verify = |node| self.ok(&format!("verify {node}/data --genesis genesis.toml"));
         let reports = ["node1", "node2", "node3"].map(verify);
         let sound = |report: &Value| report["ok"] == true && report["findings"].rows().is_empty();
         assert!(reports.iter().all(sound), "{reports:?}");
@@ -35,29 +31,18 @@ fn records(network: &Network, name: &str, keys: usize, repeats: usize) -> String
             lines.push_str(&format!("{{\"id\": \"key-{key:04}\", \"round\": {round}}}\n"));
         }
     }
-    let path = network.path(name);
-    std::fs::write(&path, lines).unwrap();
-    path.display().to_string()
+    network.write(name, lines);
+    name.to_owned()
 }
 
 fn every_copy_proves_a_write_that_was_reported_as_certified(network: &Network) {
-    let wait = ["--wait", "certified"];
-    let put = network
-        .quipu(&[&["tx", "put", "colour", "red", "--save", "red.signed"], &wait[..]].concat())
-        .expect(0)
-        .json();
+    let put = network.ok("tx put colour red --save red.signed --wait certified");
     assert!(number(&put["certified"]) >= number(&put["height"]), "{put}");
     // Where it was committed long ago, and where many are sent.
-    let again = network
-        .quipu(&[&["tx", "submit", "red.signed"], &wait[..]].concat())
-        .expect(0)
-        .json();
+    let again = network.ok("tx submit red.signed --wait certified");
     assert!(number(&again["certified"]) >= number(&put["height"]), "{again}");
     let file = records(network, "many.ndjson", 20, 2);
-    let many = network
-        .quipu(&[&["tx", "import", &file, "--key", "id"], &wait[..]].concat())
-        .expect(0)
-        .json();
+    let many = network.ok(&format!("tx import {file} --key id --wait certified"));
     assert!(number(&many["certified"]) > number(&put["height"]), "{many}");
     let status = network.status();
     let knows = |node: &Value| number(&node["certified"]) >= number(&put["height"]);
@@ -81,7 +66,7 @@ fn one_transaction_from_put_to_history() {
         (text(&put["status"]), put["reason"].is_null()),
         ("applied".to_owned(), true)
     );
-    let got = network.quipu(&["get", "colour"]).expect(0).json();
+    let got = network.ok("get colour");
     assert_eq!(
         (text(&got["key"]), text(&got["value"]), text(&got["namespace"])),
         ("colour".into(), "red".into(), "default".into())
@@ -91,37 +76,30 @@ fn one_transaction_from_put_to_history() {
     let shown = network.quipu(&["tx", "show", &text(&put["id"])]).expect(0).json();
     assert_eq!((&shown["status"], &shown["height"]), (&put["status"], &put["height"]));
 
-    let refused = network.quipu(&["tx", "put", "colour", "blue", "--if-absent"]).expect(6);
+    let refused = network.run("tx put colour blue --if-absent").expect(6);
     assert_eq!(refused.error().0, "requirement_failed");
     assert_eq!(
         (text(&refused.json()["status"]), text(&refused.json()["reason"])),
         ("failed".into(), "requirement_failed".into())
     );
     let version = format!("{}.{}", text(&put["height"]), text(&put["position"]));
-    network
-        .run(&format!("tx put colour blue --if-version {version}"))
-        .expect(0);
+    network.ok(&format!("tx put colour blue --if-version {version}"));
     assert_eq!(
-        text(
-            &network
-                .quipu(&["get", "colour", "--at", &text(&put["height"])])
-                .expect(0)
-                .json()["value"]
-        ),
+        text(&network.ok(&format!("get colour --at {}", text(&put["height"])))["value"]),
         "red"
     );
-    let history = network.quipu(&["history", "colour"]).expect(0).json();
+    let history = network.ok("history colour");
     let values: Vec<String> = history["entries"].column("value");
     assert_eq!(values, ["red", "blue"]);
     assert_eq!(history["entries"][0]["deleted"], false);
     assert_eq!(history["entries"][0]["id"], put["id"]);
 
-    network.quipu(&["tx", "put", "ff00", "00fe", "--hex"]).expect(0);
-    let scan = network.quipu(&["scan"]).expect(0).json();
+    network.ok("tx put ff00 00fe --hex");
+    let scan = network.ok("scan");
     assert_eq!(scan["entries"][1]["key"]["hex"], "ff00");
     assert_eq!(scan["entries"][1]["value"]["hex"], "00fe");
     assert!(scan["next"].is_null());
-    let page = network.quipu(&["scan", "--limit", "1"]).expect(0).json();
+    let page = network.ok("scan --limit 1");
     assert_eq!(page["next"], "colour");
     let past = network.quipu(&["scan", "--at", &text(&put["height"])]).expect(0).json();
     assert_eq!(
@@ -129,17 +107,14 @@ fn one_transaction_from_put_to_history() {
         ("red".into(), &Value::Null)
     );
     assert_eq!(past["height"], put["height"]);
-    network.quipu(&["scan", "--at", "999999"]).expect(4);
+    network.run("scan --at 999999").expect(4);
     let raw = network
         .command(&["get", "ff00", "--hex", "--raw", "--consistency", "local"])
         .output()
         .unwrap();
     assert_eq!(raw.stdout, [0x00, 0xfe]);
 
-    let block = network
-        .quipu(&["block", "show", &text(&put["height"])])
-        .expect(0)
-        .json();
+    let block = network.ok(&format!("block show {}", text(&put["height"])));
     for field in ["height", "hash", "previous", "term", "time", "kind"] {
         assert!(block[field].is_string(), "{field}: {block}");
     }
@@ -154,7 +129,7 @@ fn one_transaction_from_put_to_history() {
     let own: u64 = text(&put["height"]).parse().unwrap();
     assert!(carried.is_none_or(|height| height < own), "{block}");
     let watched = network
-        .quipu(&["watch", "--from", &text(&put["height"]), "--limit", "2"])
+        .run(&format!("watch --from {} --limit 2", text(&put["height"])))
         .expect(0);
     assert_eq!(watched.out.lines().count(), 2);
     let status = network.status();
@@ -187,22 +162,22 @@ fn exit_codes(network: &Network) {
     assert_eq!(text(&unknown_id.json()["status"]), "not_found");
     let denied = network.run("tx put k v --namespace elsewhere").expect(6);
     assert_eq!(denied.error().0, "not_permitted");
-    let late = network.quipu(&["tx", "put", "k", "v", "--expires-in", "24h"]).expect(6);
+    let late = network.run("tx put k v --expires-in 24h").expect(6);
     assert_eq!(late.error().0, "expiry_too_far");
-    network.quipu(&["key", "generate", "stranger.key"]).expect(0);
+    network.ok("key generate stranger.key");
     let stranger = network.run("get colour --key stranger.key --timeout 5s").expect(6);
     assert_eq!(stranger.error().0, "stranger");
     // Expired before it could be executed: the network says that it never will be, even when it is idle.
     let expired = network.run("tx put k v --expires-in 0s --save late.txs").expect(6);
     assert_eq!(expired.error().0, "expired");
-    let never = network.quipu(&["tx", "show", "late.txs"]).expect(4);
+    let never = network.run("tx show late.txs").expect(4);
     assert_eq!(
         (text(&never.json()["status"]), never.error().0),
         ("never".into(), "never".into())
     );
     let running = network.run("verify node1/data --genesis genesis.toml").expect(1);
     assert_eq!(running.error().0, "in_use");
-    let unknown = network.quipu(&["network", "stop", "node9"]).expect(2);
+    let unknown = network.run("network stop node9").expect(2);
     assert!(unknown.error().1.contains("node9"));
     // What was done is told, even where the answer cannot be.
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
@@ -233,19 +208,13 @@ fn unavailable(network: &Network) {
     let import = network.quipu(&["tx", "import", &file, "--key", "id", "--timeout", "500ms"]);
     let import = import.expect(5).error();
     assert!(import.1.contains("no connection before the deadline"), "{import:?}");
-    assert_eq!(
-        network.quipu(&["network", "stop", "node1"]).expect(1).error().0,
-        "not_running"
-    );
-    network.quipu(&["network", "up", "--detach"]).expect(0);
-    assert_eq!(
-        network.quipu(&["network", "start", "node1"]).expect(1).error().0,
-        "running"
-    );
-    let possible = network.quipu(&["tx", "show", "later.txs"]).expect(4);
+    assert_eq!(network.run("network stop node1").expect(1).error().0, "not_running");
+    network.ok("network up --detach");
+    assert_eq!(network.run("network start node1").expect(1).error().0, "running");
+    let possible = network.run("tx show later.txs").expect(4);
     assert_eq!(text(&possible.json()["status"]), "possible");
-    let first = network.quipu(&["tx", "submit", "later.txs"]).expect(0).json();
-    let second = network.quipu(&["tx", "submit", "later.txs"]).expect(0).json();
+    let first = network.ok("tx submit later.txs");
+    let second = network.ok("tx submit later.txs");
     assert_eq!(
         (first["already"].as_bool(), second["already"].as_bool()),
         (Some(false), Some(true))
@@ -305,7 +274,7 @@ fn an_import_survives_the_death_of_the_leader() {
 
     // The same signed file once more, with the dead node back: nothing changes.
     network.quipu(&["network", "start", &text(&leader["name"])]).expect(0);
-    let again = network.quipu(&["tx", "submit", "many.txs"]).expect(0).json();
+    let again = network.ok("tx submit many.txs");
     assert_eq!(
         (text(&again["already"]), text(&again["applied"])),
         (total.clone(), "0".to_owned())
@@ -317,7 +286,7 @@ fn an_import_survives_the_death_of_the_leader() {
 /// Every key was written as often as the file says, in the order of the file.
 fn in_order(network: &Network, file: &str) {
     let mut expected: HashMap<String, Vec<String>> = HashMap::new();
-    for line in std::fs::read_to_string(file).unwrap().lines() {
+    for line in network.read_text(file).lines() {
         let record: Value = serde_json::from_str(line).unwrap();
         expected.entry(text(&record["id"])).or_default().push(line.to_owned());
     }
@@ -352,12 +321,12 @@ fn an_import_that_broke_off_goes_on() {
     assert!(wrong("{\"id\":\"a\"}\nnonsense\n").contains("line 2 is not JSON"));
     assert!(wrong("{\"id\":\"a\"}\n{\"ix\":\"b\"}\n").contains("line 2 has no field 'id'"));
     assert!(wrong("\n\n").contains("holds no records"));
-    network.quipu(&["get", "a"]).expect(4);
+    network.run("get a").expect(4);
     let csv = network.path("some.csv");
     std::fs::write(&csv, "id,price\npear,3\nplum,4\n").unwrap();
-    network.quipu(&["tx", "import", "some.csv", "--key", "id"]).expect(0);
+    network.ok("tx import some.csv --key id");
     assert_eq!(
-        text(&network.quipu(&["get", "plum"]).expect(0).json()["value"]),
+        text(&network.ok("get plum")["value"]),
         "{\"id\":\"plum\",\"price\":\"4\"}"
     );
 

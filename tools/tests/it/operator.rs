@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::Value;
 
 use crate::run::network::{Network, listed};
-use crate::run::{text, words};
+use crate::run::text;
 
 /// What `doctor` says of a node, by check, and its exit code.
 fn examined(network: &Network, node: &str, code: i32) -> Vec<(String, String, Value)> {
@@ -28,8 +28,8 @@ fn verdicts<'a>(checks: &'a [(String, String, Value)], name: &str) -> Vec<&'a st
 fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
     let network = Network::up(3);
     let leader = network.leader();
-    network.quipu(&["tx", "put", "colour", "red"]).expect(0);
-    let top = network.quipu(&["top", "--once"]).expect(0).json();
+    network.ok("tx put colour red");
+    let top = network.ok("top --once");
     let roles: Vec<String> = listed(&top).iter().map(|node| text(&node["role"])).collect();
     assert_eq!(roles.iter().filter(|role| *role == "leader").count(), 1, "{top}");
     assert!(listed(&top).iter().all(|node| node["memory"] != Value::Null), "{top}");
@@ -47,7 +47,7 @@ fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
     assert_eq!(silent.count(), 0, "each says what to do: {checks:?}");
 
     network.quipu(&["network", "stop", &leader, "--kill"]).expect(0);
-    let top = network.quipu(&["top", "--once"]).expect(0).json();
+    let top = network.ok("top --once");
     let missing = listed(&top).iter().find(|node| node["name"] == leader).unwrap();
     assert_eq!(missing["role"], Value::Null, "{top}");
     let other = ["node1", "node2", "node3"]
@@ -76,14 +76,16 @@ fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
 #[test]
 fn a_state_is_carried_over_into_a_new_network() {
     let (former, next) = (Network::up(1), Network::up(1));
-    former.quipu(&["tx", "put", "colour", "red"]).expect(0);
+    former.ok("tx put colour red");
     former.quipu(&["tx", "put", "a \"key\"", "two\nlines"]).expect(0);
-    let scanned = former.quipu(&["scan", "--limit", "4294967295"]).expect(0).json();
+    let scanned = former.ok("scan --limit 4294967295");
     let entries = scanned["entries"].as_array().unwrap().iter();
     let lines: Vec<String> = entries.map(Value::to_string).collect();
     std::fs::write(next.path("state.ndjson"), lines.join("\n")).unwrap();
-    let import = words("tx import state.ndjson --key key --value value --wait certified");
-    assert_eq!(next.quipu(&import).expect(0).json()["applied"], "2");
+    assert_eq!(
+        next.ok("tx import state.ndjson --key key --value value --wait certified")["applied"],
+        "2"
+    );
     for key in ["colour", "a \"key\""] {
         let value = |network: &Network| network.quipu(&["get", key]).expect(0).json()["value"].clone();
         assert_eq!(value(&next), value(&former), "{key}");

@@ -39,7 +39,7 @@ impl Project {
     pub(crate) fn new(network: &Network) -> Self {
         let dir = tempfile::tempdir().unwrap();
         symlink(network.dir(), dir.path().join("net")).unwrap();
-        let status = network.quipu(&["network", "status"]).expect(0).json();
+        let status = network.ok("network status");
         let status = status.pointer("/shards/0").unwrap_or(&status);
         Self {
             dir,

@@ -17,7 +17,7 @@ use crate::run::text;
 #[track_caller]
 fn run(network: &Network, code: i32, line: &str) -> Value {
     let line = line.replace("EUR!", "--asset EUR --namespace cash");
-    network.quipu(&Vec::from_iter(line.split(' '))).expect(code).json()
+    network.run(&line).expect(code).json()
 }
 
 #[track_caller]
@@ -76,16 +76,14 @@ pub(crate) fn write_keys(network: &Network) -> String {
     let put = |key: Value, value: Value| json!({"op": "put", "key": key, "value": value});
     let put_text = |key: &str, value: &str| put(json!(key), json!(value));
     let delete = |key: &str| json!({"op": "delete", "key": key});
-    for line in [
+    network.ok_all(&[
         "key generate alice.key",
         "key generate moved.key",
         "key generate city.key",
         "member add alice alice.key --role writer",
         "genesis organisation city --administrator city.key --out city.toml",
         "organisation add city.toml",
-    ] {
-        run(network, 0, line);
-    }
+    ]);
     let first = json!([
         put(json!({"hex": "00ff"}), json!({"hex": "c328"})),
         put_text("empty", ""),
@@ -101,12 +99,8 @@ pub(crate) fn write_keys(network: &Network) -> String {
         delete("never"),
     ]);
     let first = apply(network, 0, "alice", &first);
-    run(network, 0, "member revoke alice");
-    run(
-        network,
-        0,
-        "member add alice moved.key --role writer --organisation city --reuse-name",
-    );
+    network.ok("member revoke alice");
+    network.ok("member add alice moved.key --role writer --organisation city --reuse-name");
     let repaint = put_text("repainted", r#"{"colour": "blue"}"#);
     let second = json!([delete("gone"), repaint, delete("twice"), put_text("twice", "b")]);
     apply(network, 0, "moved", &second);

@@ -32,18 +32,18 @@ pub(crate) fn assert_mentions(value: &Value, part: &str) {
 }
 
 fn level(network: &Network) -> Value {
-    run(network, 0, "network status").json()["level"].take()
+    network.ok("network status")["level"].take()
 }
 
 fn owner(network: &Network, key: &str) -> String {
-    text(&run(network, 0, &format!("owner show {key} --namespace deeds")).json()["owner"])
+    text(&network.ok(&format!("owner show {key} --namespace deeds"))["owner"])
 }
 
 #[test]
 fn policies_are_added_enforced_and_explained() {
     let network = Network::up(1);
     for name in ["alice", "bob", "eve"] {
-        run(&network, 0, &format!("key generate {name}.key"));
+        network.ok(&format!("key generate {name}.key"));
     }
     // Without policies, a name can be reused as before.
     for line in [
@@ -52,7 +52,7 @@ fn policies_are_added_enforced_and_explained() {
         "add bob bob.key",
         "add alice alice.key",
     ] {
-        run(&network, 0, &format!("member {line}"));
+        network.ok(&format!("member {line}"));
     }
     refuse_before_the_upgrade(&network);
     add_namespaces(&network);
@@ -64,18 +64,14 @@ fn policies_are_added_enforced_and_explained() {
 
     network.down();
     assert_eq!(level(&network), Value::Null);
-    run(&network, 0, "export node1 --out chain");
+    network.ok("export node1 --out chain");
     for (source, depth, level) in [
         ("node1", "replay", json!("1")),
         ("node1", "headers", json!("1")),
         ("chain", "bodies", json!("1")),
     ] {
-        let report = run(
-            &network,
-            0,
-            &format!("verify {source} --genesis genesis.toml --level {depth}"),
-        );
-        assert_eq!(report.json()["protocol_level"], level, "{source} {depth}");
+        let report = network.ok(&format!("verify {source} --genesis genesis.toml --level {depth}"));
+        assert_eq!(report["protocol_level"], level, "{source} {depth}");
     }
 }
 
@@ -84,14 +80,14 @@ fn refuse_before_the_upgrade(network: &Network) {
     for name in ["quipu.system", "a.owner", "a.balance", &"n".repeat(57)] {
         refused(network, "reserved_name", &add(name));
     }
-    run(network, 0, "namespace add old.owner --writers everyone");
+    network.ok("namespace add old.owner --writers everyone");
     refused(network, "namespace_in_use", &add("old"));
-    run(network, 0, "tx put k v --namespace old.owner");
-    run(network, 0, "namespace remove old.owner");
+    network.ok("tx put k v --namespace old.owner");
+    network.ok("namespace remove old.owner");
     assert_mentions(&refused(network, "namespace_in_use", &add("old")), "holds keys");
     run(network, 1, &add("default"));
     run(network, 2, "namespace add deeds --policy owned --writers member:nobody");
-    run(network, 0, &format!("{} --expires-in 1ms --sign expired", add("deeds")));
+    network.ok(&format!("{} --expires-in 1ms --sign expired", add("deeds")));
     refused(network, "request_expired", "request send expired");
     let no_member = run(network, 6, &format!("{} --key administrator.key", add("deeds")));
     assert_mentions(&error_of(&no_member)["hint"], "any member");
@@ -102,24 +98,19 @@ fn refuse_before_the_upgrade(network: &Network) {
 
 fn add_namespaces(network: &Network) {
     let deeds = "namespace add deeds --policy owned --writers everyone";
-    let added = run(network, 0, deeds).json();
+    let added = network.ok(deeds);
     assert_eq!(added["changes"][0], "upgrades the chain to protocol level 1");
     assert_mentions(&added["warnings"], "cannot be rolled back");
-    assert_eq!(run(network, 0, deeds).json()["already"], true);
+    assert_eq!(network.ok(deeds)["already"], true);
     let status = said(&mut network.plain(&["network", "status"])).expect(0).out;
     assert!(
         status.contains("protocol level 1; highest level of each node: node1 5"),
         "{status}"
     );
 
-    let notary = run(
-        network,
-        0,
-        "namespace add notary --policy write-once --writers everyone",
-    )
-    .json();
+    let notary = network.ok("namespace add notary --policy write-once --writers everyone");
     assert_eq!(notary["changes"].rows().len(), 2, "{notary}");
-    run(network, 0, "namespace add cash --policy assets --writers everyone");
+    network.ok("namespace add cash --policy assets --writers everyone");
     assert_mentions(
         &refused(network, "malformed", "tx put k v --namespace cash")["hint"],
         "quipu asset",
@@ -127,20 +118,20 @@ fn add_namespaces(network: &Network) {
     run(network, 1, "namespace add cash.balance --writers everyone");
 
     assert_mentions(
-        &run(network, 0, "namespace remove cash").json()["warnings"],
+        &network.ok("namespace remove cash")["warnings"],
         "policy assets of 'cash' stays",
     );
-    assert_eq!(run(network, 0, "namespace list").json()["unlisted"][0]["name"], "cash");
+    assert_eq!(network.ok("namespace list")["unlisted"][0]["name"], "cash");
     refused(
         network,
         "policy_exists",
         "namespace add cash --policy owned --writers everyone",
     );
     assert_mentions(
-        &run(network, 0, "namespace add cash --writers everyone").json()["warnings"],
+        &network.ok("namespace add cash --writers everyone")["warnings"],
         "stays",
     );
-    let listed = run(network, 0, "namespace list").json();
+    let listed = network.ok("namespace list");
     let policies = listed["namespaces"]
         .rows()
         .iter()
@@ -149,13 +140,13 @@ fn add_namespaces(network: &Network) {
         Value::from_iter(policies),
         json!(["assets", "owned", null, "write-once"])
     );
-    assert_eq!(run(network, 0, "namespace show deeds").json()["policy"], "owned");
+    assert_eq!(network.ok("namespace show deeds")["policy"], "owned");
     run(network, 4, "namespace show absent");
 }
 
 fn own_and_hand_over(network: &Network) {
     let by = |member: &str, line: &str| format!("{line} --namespace deeds --key {member}.key");
-    let first = run(network, 0, &by("alice", "tx put plot house")).json();
+    let first = network.ok(&by("alice", "tx put plot house"));
     assert_eq!(owner(network, "plot"), "alice");
     let theft = run(network, 6, &by("bob", "tx put plot stolen --save theft"));
     assert_eq!(
@@ -173,9 +164,9 @@ fn own_and_hand_over(network: &Network) {
     );
     refused(network, "no_owner", &by("alice", "owner transfer free --to bob"));
 
-    run(network, 0, &by("alice", "owner transfer plot --to bob"));
+    network.ok(&by("alice", "owner transfer plot --to bob"));
     refused(network, "not_owner", &by("alice", "tx put plot back"));
-    run(network, 0, &by("bob", "tx delete plot"));
+    network.ok(&by("bob", "tx delete plot"));
     refused(network, "not_owner", &by("alice", "tx put plot back"));
     assert_eq!(owner(network, "plot"), "bob");
     assert_eq!(
@@ -187,12 +178,8 @@ fn own_and_hand_over(network: &Network) {
     run(network, 2, "owner show plot");
 
     // A member who writes to its organisation's key does not take it.
-    run(
-        network,
-        0,
-        &by("alice", "tx put shared 1 --owner organisation:development"),
-    );
-    run(network, 0, &by("bob", "tx put shared 2"));
+    network.ok(&by("alice", "tx put shared 1 --owner organisation:development"));
+    network.ok(&by("bob", "tx put shared 2"));
     assert_eq!(owner(network, "shared"), "development");
     run(network, 2, &by("alice", "tx put gift 1 --owner bob"));
     run(network, 2, "tx put k v --owner client");
@@ -203,16 +190,12 @@ fn own_and_hand_over(network: &Network) {
 
 fn sign_offline(network: &Network) {
     let put = "tx put cold 1 --namespace deeds --key alice.key --offline --save";
-    run(network, 0, &format!("{put} unclaimed"));
+    network.ok(&format!("{put} unclaimed"));
     assert_mentions(&refused(network, "no_owner", "tx submit unclaimed")["hint"], "--owner");
-    run(network, 0, &format!("{put} claimed --owner alice"));
-    run(network, 0, "tx submit claimed");
-    run(
-        network,
-        0,
-        "owner transfer cold --to bob --namespace deeds --key alice.key --offline --save gift",
-    );
-    let gift = text(&run(network, 0, "tx submit gift").json()["id"]);
+    network.ok(&format!("{put} claimed --owner alice"));
+    network.ok("tx submit claimed");
+    network.ok("owner transfer cold --to bob --namespace deeds --key alice.key --offline --save gift");
+    let gift = text(&network.ok("tx submit gift")["id"]);
     assert_eq!(owner(network, "cold"), "bob");
 
     let plain = |arguments: &[&str]| said(&mut network.plain(arguments)).expect(0).out;
@@ -229,14 +212,11 @@ fn import_into_owned(network: &Network) {
     network.write("lots.csv", format!("id,value\nlot1,zeroth\n{rows}lot0,last\n"));
     let import = "tx import lots.csv --key id --value value --namespace deeds --identity";
     for more in [" --save lots", ""] {
-        assert_eq!(
-            run(network, 0, &format!("{import} alice.key{more}")).json()["applied"],
-            "202"
-        );
+        assert_eq!(network.ok(&format!("{import} alice.key{more}"))["applied"], "202");
     }
-    let resumed = run(network, 0, &format!("{import} alice.key --save lots --resume")).json();
+    let resumed = network.ok(&format!("{import} alice.key --save lots --resume"));
     assert_eq!(resumed["already"], "202");
-    assert_eq!(run(network, 0, "get lot0 --namespace deeds").json()["value"], "last");
+    assert_eq!(network.ok("get lot0 --namespace deeds")["value"], "last");
     assert_eq!(owner(network, "lot199"), "alice");
     let theft = run(network, 6, &format!("{import} bob.key")).json();
     assert_eq!(theft["details"], json!({"not_owner": "202"}));
@@ -249,7 +229,7 @@ fn import_into_owned(network: &Network) {
         format!("{{\"id\":\"small\",\"value\":\"v\"}}\n{large}\n"),
     );
     let import = "tx import large.ndjson --key id --value value";
-    run(network, 0, import);
+    network.ok(import);
     assert_mentions(
         &error_of(&run(network, 2, &format!("{import} --namespace deeds"))),
         "line 2",
@@ -278,21 +258,18 @@ fn write_once(network: &Network) {
 }
 
 fn reuse_names(network: &Network) {
-    run(network, 0, "key generate bob-2.key");
-    run(network, 0, "member rotate bob bob-2.key");
-    run(network, 0, "tx put plot barn --namespace deeds --key bob-2.key");
-    run(network, 0, "member revoke bob");
-    run(network, 0, "member add carol bob.key");
-    assert_eq!(
-        run(network, 0, "owner show plot --namespace deeds").json()["in_membership"],
-        false
-    );
-    let eve = text(&run(network, 0, "key generate mallory.key").json()["public"]);
+    network.ok("key generate bob-2.key");
+    network.ok("member rotate bob bob-2.key");
+    network.ok("tx put plot barn --namespace deeds --key bob-2.key");
+    network.ok("member revoke bob");
+    network.ok("member add carol bob.key");
+    assert_eq!(network.ok("owner show plot --namespace deeds")["in_membership"], false);
+    let eve = text(&network.ok("key generate mallory.key")["public"]);
     network.write("members.csv", format!("name,key\nbob,{eve}\n"));
     for line in ["member add bob eve.key", "member add --file members.csv"] {
         assert_eq!(run(network, 1, line).error().0, "name_reused");
     }
-    let added = run(network, 0, "member add bob eve.key --reuse-name").json();
+    let added = network.ok("member add bob eve.key --reuse-name");
     assert_mentions(&added["changes"], "reuses the name of the former member 'bob'");
-    run(network, 0, "tx put plot mine --namespace deeds --key eve.key");
+    network.ok("tx put plot mine --namespace deeds --key eve.key");
 }

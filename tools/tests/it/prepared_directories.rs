@@ -22,11 +22,11 @@ fn prepared_directories_are_filled_and_leftovers_block_nothing() {
     let network = Network::up(1);
     a_leftover_temporary_file_blocks_neither_a_signature_nor_a_start(&network);
 
-    network.quipu(&["tx", "put", "colour", "red"]).expect(0);
-    let made = network.quipu(&["backup", "create"]).expect(0).json();
+    network.ok("tx put colour red");
+    let made = network.ok("backup create");
     network.down();
     fs::rename(text(&made["backup"]), network.path("backup")).unwrap();
-    network.quipu(&["export", "backup", "--out", "chain"]).expect(0);
+    network.ok("export backup --out chain");
     a_volume_behind_a_symlink_is_filled_and_keeps_its_owner_and_mode(&network);
     a_node_directory_may_have_its_genesis_and_a_separate_data_volume(&network);
     a_failed_or_killed_attempt_does_not_block_the_next(&network);
@@ -165,18 +165,18 @@ fn a_failed_or_killed_attempt_does_not_block_the_next(network: &Network) {
     network.quipu(&import).expect(0);
 
     network.write(".again.unfinished", "half an export");
-    network.quipu(&["export", "new", "--out", "again"]).expect(0);
+    network.ok("export new --out again");
     assert_eq!(network.read("again"), network.read("chain"));
     assert!(!network.path(".again.unfinished").exists());
 }
 
 fn a_leftover_temporary_file_blocks_neither_a_signature_nor_a_start(network: &Network) {
-    network.quipu(&["key", "generate", "guest.key"]).expect(0);
+    network.ok("key generate guest.key");
     let add = crate::run::words("member add guest guest.key --role writer --sign add");
     network.quipu(&add).expect(0);
     network.write("add.new", "left over");
-    network.quipu(&["request", "sign", "add"]).expect(0);
-    network.quipu(&["request", "send", "add"]).expect(0);
+    network.ok("request sign add");
+    network.ok("request send add");
 
     network.down();
     fs::remove_file(network.path("node1/watermark")).unwrap();
@@ -184,5 +184,5 @@ fn a_leftover_temporary_file_blocks_neither_a_signature_nor_a_start(network: &Ne
     for name in ["node1/watermark.new", "node1/node.pid.new"] {
         symlink("missing/file", network.path(name)).unwrap();
     }
-    network.quipu(&["network", "up", "--detach"]).expect(0);
+    network.ok("network up --detach");
 }

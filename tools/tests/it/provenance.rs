@@ -117,7 +117,7 @@ fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
     let history = node.json("history parcel");
     assert_eq!(history["entries"], node.get("/v1/history/default/parcel")["entries"]);
     let history_text = node.text("history parcel");
-    let watched = node.network.quipu(&["watch", "--from", "0", "--once"]).expect(0).out;
+    let watched = node.network.run("watch --from 0 --once").expect(0).out;
     let watched: Vec<Value> = watched.lines().map(|line| line.parse().unwrap()).collect();
     let watched_text = node.text("watch --from 0 --once");
     for (index, (outcome, expected)) in writes.iter().enumerate() {
@@ -224,7 +224,7 @@ fn operations_are_listed_and_the_failed_one_is_named(node: &Node) {
     assert_eq!(outlines[1]["condition"], json!({"value": null}));
 
     check_text(node, &applied, &failed);
-    let unknown = node.network.quipu(&["history", "a", "--namespace", "none"]).expect(4);
+    let unknown = node.network.run("history a --namespace none").expect(4);
     assert!(unknown.error().1.contains("no namespace 'none'"), "{}", unknown.err);
 }
 

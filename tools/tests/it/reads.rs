@@ -60,7 +60,7 @@ fn follow(network: &Network, command: &str, between: impl Fn()) -> Vec<String> {
 #[test]
 fn a_long_scan_under_writes_is_of_one_height_without_state_proofs() {
     let network = organisations::Network::found_with(&["acme"], &["--without-state-proofs"]);
-    network.ok(&["tx", "put", "a", "0"]);
+    network.ok("tx put a 0");
     // A page ends at 2 MiB, so these values put `a` and `z` on different pages.
     network.write("filler", "x".repeat(240_000));
     for number in 0..10 {
@@ -74,7 +74,7 @@ fn a_long_scan_under_writes_is_of_one_height_without_state_proofs() {
     };
     let scans: Vec<CommandOutput> = std::thread::scope(|scope| {
         let _writers = ["a", "z"].map(|key| scope.spawn(move || write(key)));
-        let scans = (0..4).map(|_| network.quipu(&["scan", "--timeout", "60s"])).collect();
+        let scans = (0..4).map(|_| network.run("scan --timeout 60s")).collect();
         done.store(true, Ordering::Relaxed);
         scans
     });
@@ -108,8 +108,7 @@ fn a_printed_continuation_works_for_every_key_and_keeps_the_height() {
     ] {
         put(&network, last, "old");
         let change = || {
-            let words = ["tx", "put", "--hex", "ffff", "00", "--wait", "certified"];
-            network.quipu(&words).expect(0);
+            network.ok("tx put --hex ffff 00 --wait certified");
         };
         assert_eq!(follow(&network, command, change), expected, "{command}");
     }
@@ -125,7 +124,7 @@ fn a_printed_continuation_works_for_every_key_and_keeps_the_height() {
         follow(&network, "scan --reverse --end hex:ff --limit 1", || ()),
         ["3", "2", "1", "new"]
     );
-    network.quipu(&["tx", "put", "z", "9", "--wait", "certified"]).expect(0);
+    network.ok("tx put z 9 --wait certified");
     for command in [
         "scan --after '#' --end hex:ff --limit 1",
         "scan --after '#' --end hex:ff --limit 1 --proof",
@@ -155,7 +154,7 @@ fn http_pages_keep_their_height_on_other_nodes_and_a_lagging_node_does_not_cut_t
     let network = Network::up(3);
     let nodes = network.status();
     put(&network, b"a", "1");
-    network.quipu(&["network", "stop", "node3"]).expect(0);
+    network.ok("network stop node3");
     for (key, value) in [(b"a", "2"), (b"a", "3"), (b"b", "old"), (b"c", "same")] {
         put(&network, key, value);
     }
@@ -187,7 +186,7 @@ fn http_pages_keep_their_height_on_other_nodes_and_a_lagging_node_does_not_cut_t
 
     // The node that missed those blocks is the only one left.
     network.down();
-    network.quipu(&["network", "start", "node3"]).expect(0);
+    network.ok("network start node3");
     let height = text(&history["height"]);
     let after = text(&history["next"]);
     let paths = [
@@ -210,7 +209,7 @@ fn http_pages_keep_their_height_on_other_nodes_and_a_lagging_node_does_not_cut_t
 fn a_quiet_network_certifies_a_fresh_block_on_request_and_only_then() {
     let network = Network::up(3);
     let node = &network.status()[0];
-    let written = network.quipu(&["tx", "put", "k", "v", "--wait", "certified"]);
+    let written = network.run("tx put k v --wait certified");
     let id = text(&written.expect(0).json()["id"]);
     let latest = || get(node, "/v1/blocks/latest", 200);
     let height = |block: &Value| text(&block["height"]).parse::<u64>().unwrap();

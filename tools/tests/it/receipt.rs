@@ -21,11 +21,6 @@ impl Parties {
         parties
     }
 
-    /// `quipu` for the network.
-    fn quipu(&self, words: &[&str]) -> CommandOutput {
-        self.network.quipu(words)
-    }
-
     fn hand_over(&self, file: &str) {
         std::fs::copy(self.network.path(file), self.reader.path().join(file)).unwrap();
     }
@@ -33,7 +28,7 @@ impl Parties {
     /// Gets a receipt, hands it over, and gives what it proves.
     fn receipt(&self, id: &str, file: &str, more: &[&str]) -> Value {
         let words = ["receipt", "get", id, "--out", file];
-        let got = self.quipu(&[&words[..], more].concat()).expect(0).json();
+        let got = self.network.quipu(&[&words[..], more].concat()).expect(0).json();
         self.hand_over(file);
         got
     }
@@ -65,17 +60,16 @@ struct Receipts {
 }
 
 fn get_receipts(parties: &Parties) -> Receipts {
-    let put = parties.quipu(&["tx", "put", "colour", "red"]).expect(0).json();
-    let failed = ["tx", "put", "--if-absent", "colour", "blue"];
-    let failed = parties.quipu(&failed).expect(6).json();
+    let put = parties.network.ok("tx put colour red");
+    let failed = parties.network.run("tx put --if-absent colour blue").expect(6).json();
     let count = quipu_testkit::by_tier(600, 3000);
     let many: String = (0..count)
         .map(|number| format!("{{\"id\": \"key{number}\"}}\n"))
         .collect();
     std::fs::write(parties.network.path("many.ndjson"), many).unwrap();
-    parties.quipu(&["tx", "import", "many.ndjson", "--key", "id"]).expect(0);
+    parties.network.ok("tx import many.ndjson --key id");
     let version = parties.network.ok(&format!("get key{}", count * 2 / 3))["version"].clone();
-    let block = parties.quipu(&["block", "show", &text(&version["height"])]);
+    let block = parties.network.quipu(&["block", "show", &text(&version["height"])]);
     let block = block.expect(0).json();
     let position: usize = text(&version["position"]).parse().unwrap();
     let among_many = text(&block["transactions"][position]);
@@ -91,15 +85,15 @@ fn get_receipts(parties: &Parties) -> Receipts {
     assert!(bytes <= 2048, "{one}");
 
     // A node leaves, and so does the whole network: the receipts stay what they are.
-    parties.quipu(&["node", "remove", "node3"]).expect(0);
-    let trusted = parties.quipu(&["block", "show"]).expect(0).json();
-    parties.quipu(&["tx", "put", "colour", "green"]).expect(0);
+    parties.network.ok("node remove node3");
+    let trusted = parties.network.ok("block show");
+    parties.network.ok("tx put colour green");
     let trust = format!("{}:{}", text(&trusted["height"]), text(&trusted["hash"]));
     let newest = parties.receipt(&text(&put["id"]), "newest", &["--newest"]);
     assert_ne!(newest["membership"], got["membership"]);
     parties.receipt(&text(&put["id"]), "trusting", &["--trust", &trust]);
     let unknown = "0".repeat(64);
-    let said = parties.quipu(&["receipt", "get", &unknown]).expect(4);
+    let said = parties.network.quipu(&["receipt", "get", &unknown]).expect(4);
     assert_eq!(said.error().0, "not_found");
     Receipts {
         put,
@@ -185,12 +179,12 @@ fn evidence_names_a_liar_to_a_reader_who_has_only_the_genesis() {
 }
 
 fn get_state_proofs(parties: &Parties) {
-    let first = parties.quipu(&["tx", "put", "colour", "red"]).expect(0).json();
+    let first = parties.network.ok("tx put colour red");
     let then = text(&first["height"]);
-    parties.quipu(&["tx", "put", "colour", "blue"]).expect(0);
-    parties.quipu(&["tx", "put", "count", "7"]).expect(0);
+    parties.network.ok("tx put colour blue");
+    parties.network.ok("tx put count 7");
     let prove = |words: &[&str], file: &str| {
-        let said = parties.quipu(&[words, &["--proof", "--out", file]].concat());
+        let said = parties.network.quipu(&[words, &["--proof", "--out", file]].concat());
         parties.hand_over(file);
         said
     };
@@ -212,10 +206,10 @@ fn get_state_proofs(parties: &Parties) {
     );
     // A node could show an old state, and prove it.
     let get = ["get", "colour", "--proof", "--max-age"];
-    parties.quipu(&[&get[..], &["1h"]].concat()).expect(0);
-    let old = parties.quipu(&[&get[..], &["0s"]].concat()).expect(3);
+    parties.network.quipu(&[&get[..], &["1h"]].concat()).expect(0);
+    let old = parties.network.quipu(&[&get[..], &["0s"]].concat()).expect(3);
     assert_eq!(old.error().0, "not_proven");
-    let far = parties.quipu(&["get", "colour", "--proof", "--at", "100000"]).expect(4);
+    let far = parties.network.run("get colour --proof --at 100000").expect(4);
     assert_eq!(far.error().0, "not_found");
 }
 

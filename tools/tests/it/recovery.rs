@@ -34,7 +34,7 @@ fn lose_the_quorum_under_load(network: &Network) -> Vec<u64> {
             height().is_some() || load.is_finished()
         });
         wait_until("city has a certificate for it", || {
-            let status = network.ok(&["network", "status"]);
+            let status = network.ok("network status");
             let certified = listed(&status)[2]["certified"].as_str();
             certified.and_then(|certified| certified.parse().ok()) >= height()
         });
@@ -47,20 +47,20 @@ fn lose_the_quorum_under_load(network: &Network) -> Vec<u64> {
 #[test]
 fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_copy_shows_it() {
     let mut network = Network::found(&["acme", "bank", "city"]);
-    network.ok(&["tx", "put", "first", "value", "--wait", "certified"]);
+    network.ok("tx put first value --wait certified");
 
     // While a quorum is there, nothing can be recovered: not on a running node, and not on a stopped one.
-    let refused = network.daemon(&["recover", "--dir", "city"]).expect(1);
+    let refused = network.daemon("recover --dir city").expect(1);
     assert!(refused.err.contains("in use"), "{}", refused.err);
     network.stop("city");
-    let refused = network.daemon(&["recover", "--dir", "city"]).expect(1);
+    let refused = network.daemon("recover --dir city").expect(1);
     assert!(refused.err.contains("3 of 3 voters are available"), "{}", refused.err);
     // A denied voter cannot prevent a recovery by responding.
     let (dir, file) = (network.dir(), "city/node.toml");
     let config = std::fs::read_to_string(dir.join(file)).unwrap();
     let key = network.secret_key("acme/node.key").public();
     std::fs::write(dir.join(file), format!("deny = ['{key}']\n{config}")).unwrap();
-    let refused = network.daemon(&["recover", "--dir", "city"]).expect(1);
+    let refused = network.daemon("recover --dir city").expect(1);
     assert!(refused.err.contains("2 of 3 voters are available"), "{}", refused.err);
     std::fs::write(dir.join(file), config).unwrap();
     network.start("city");
@@ -70,24 +70,20 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     network.destroy("bank");
     network.stop("city");
 
-    let stand = network
-        .daemon(&["recover", "--dir", "city", "--request", "go-on"])
-        .expect(0)
-        .out;
+    let stand = network.daemon("recover --dir city --request go-on").expect(0).out;
     println!("{stand}");
     assert!(stand.contains("acme\tdoes not respond") && stand.contains("bank\tdoes not respond"));
-    let go_on = ["recover", "--dir", "city", "--signed", "go-on"];
-    let refused = network.daemon(&go_on).expect(1);
+    let go_on = "recover --dir city --signed go-on";
+    let refused = network.daemon(go_on).expect(1);
     assert!(refused.err.contains("0 approvals, 2 are needed"), "{}", refused.err);
-    network.run("request sign go-on --administrator acme.key").expect(0);
-    let refused = network.daemon(&go_on).expect(1);
+    network.ok("request sign go-on --administrator acme.key");
+    let refused = network.daemon(go_on).expect(1);
     assert!(refused.err.contains("1 approvals, 2 are needed"), "{}", refused.err);
-    let signed = network.quipu(&["request", "sign", "go-on", "--administrator", "city.key"]);
-    let signed = signed.expect(0).json();
+    let signed = network.ok("request sign go-on --administrator city.key");
     assert_eq!(signed["approvals"], json!(["acme", "city"]));
     println!("{}", signed["changes"]);
-    println!("{}", network.daemon(&go_on).expect(0).out);
-    let refused = network.daemon(&go_on).expect(1);
+    println!("{}", network.daemon(go_on).expect(0).out);
+    let refused = network.daemon(go_on).expect(1);
     assert!(
         refused.err.contains("the quorum is not lost: 1 of 1"),
         "{}",
@@ -95,9 +91,9 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     );
 
     network.start("city");
-    let after = network.ok(&["tx", "put", "after", "value", "--wait", "certified"]);
+    let after = network.ok("tx put after value --wait certified");
     let height = text(&after["recovered"]);
-    let recovery = network.ok(&["block", "show", &height])["recoveries"][0].clone();
+    let recovery = network.ok(&format!("block show {height}"))["recoveries"][0].clone();
     assert_eq!(
         (&recovery["survivor"], &recovery["organisations"]),
         (&json!("city"), &json!(["acme", "city"]))
@@ -113,16 +109,16 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     assert!(proven > 5, "the load made progress: {written:?}, certified {certified}");
 
     // Two new machines, and the network has its three votes again.
-    let city = &network.ok(&["node", "list"])["nodes"][0];
+    let city = &network.ok("node list")["nodes"][0];
     network.contacts = vec![format!("{}@{}", text(&city["key"]), text(&city["address"]))];
     for name in ["acme2", "bank2"] {
         network.init(name);
         network.start(name);
     }
-    network.change(&["node", "add", "acme2/node.pub.toml", "bank2/node.pub.toml"]);
-    network.change(&["node", "promote", "acme2", "bank2"]);
-    network.ok(&["tx", "put", "last", "value"]);
-    let scan = network.ok(&["scan", "key", "--limit", &kept.to_string()]);
+    network.change("node add acme2/node.pub.toml bank2/node.pub.toml");
+    network.change("node promote acme2 bank2");
+    network.ok("tx put last value");
+    let scan = network.ok(&format!("scan key --limit {kept}"));
     let values = scan["entries"].column("value");
     assert_eq!(values, Vec::from_iter((0..kept).map(|count| format!("value{count}"))));
     for report in network.verify(&["city", "acme2", "bank2"]) {
@@ -135,10 +131,8 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
 
 /// Two organisations sign the request `go-on`; the survivor goes on as it says, and is there again. Gives what it said.
 fn go_on(network: &mut Network, survivor: &str) -> String {
-    let sign = ["request", "sign", "go-on", "--administrator", "acme.key"];
-    let both = [&sign[..], &["--administrator", "bank.key"]].concat();
-    network.quipu(&both).expect(0);
-    let signed = ["recover", "--dir", survivor, "--signed", "go-on"];
+    network.change("request sign go-on");
+    let signed = format!("recover --dir {survivor} --signed go-on");
     let said = network.daemon(&signed).expect(0).out;
     network.start(survivor);
     said
@@ -149,24 +143,27 @@ fn go_on(network: &mut Network, survivor: &str) -> String {
 fn another_node_that_is_left_follows_the_survivor() {
     let names = ["acme", "bank", "city", "dune", "east"];
     let mut network = Network::found(&names);
-    network.ok(&["tx", "put", "first", "value", "--wait", "certified"]);
+    network.ok("tx put first value --wait certified");
     names[..3].iter().for_each(|name| network.destroy(name));
     // It still runs, with its old membership, when the survivor comes back.
     network.stop("dune");
-    let wrong = ["recover", "--dir", "dune", "--request", "go-on", "--keep", "unknown"];
-    let refused = network.daemon(&wrong).expect(1);
+    let refused = network
+        .daemon("recover --dir dune --request go-on --keep unknown")
+        .expect(1);
     assert!(
         refused.err.contains("the other nodes are acme, bank, city, east"),
         "{}",
         refused.err
     );
-    let request = ["recover", "--dir", "dune", "--request", "go-on", "--keep", "east"];
-    let stand = network.daemon(&request).expect(0).out;
+    let stand = network
+        .daemon("recover --dir dune --request go-on --keep east")
+        .expect(0)
+        .out;
     assert!(stand.contains("east\treachable, its tip is block"), "{stand}");
     go_on(&mut network, "dune");
-    network.ok(&["tx", "put", "after", "value"]);
-    network.change(&["node", "promote", "east"]);
-    assert_eq!(network.ok(&["get", "first"])["value"], "value");
+    network.ok("tx put after value");
+    network.change("node promote east");
+    assert_eq!(network.ok("get first")["value"], "value");
     let reports = network.verify(&["dune", "east"]);
     assert_eq!(reports[0]["recoveries"], reports[1]["recoveries"]);
     assert_eq!(reports[0]["recoveries"].rows().len(), 1);
@@ -180,7 +177,7 @@ fn term(block: &Value) -> u64 {
 #[test]
 fn blocks_that_the_survivor_has_lost_are_reported_and_abandoned() {
     let mut network = Network::found(&["acme", "bank"]);
-    network.ok(&["tx", "put", "first", "value", "--wait", "certified"]);
+    network.ok("tx put first value --wait certified");
     network.stop("acme");
     for copy in ["old", "older"] {
         let copied = Command::new("cp")
@@ -190,36 +187,31 @@ fn blocks_that_the_survivor_has_lost_are_reported_and_abandoned() {
         assert!(copied.unwrap().success());
     }
     network.start("acme");
-    network.ok(&["tx", "put", "later", "value", "--wait", "certified"]);
+    network.ok("tx put later value --wait certified");
     network.destroy("bank");
     network.stop("acme");
     std::fs::remove_dir_all(network.path("acme/data")).unwrap();
     std::fs::rename(network.path("old"), network.path("acme/data")).unwrap();
 
-    let stand = network
-        .daemon(&["recover", "--dir", "acme", "--request", "go-on"])
-        .expect(0)
-        .out;
+    let stand = network.daemon("recover --dir acme --request go-on").expect(0).out;
     assert!(stand.contains("This copy is incomplete"), "{stand}");
     go_on(&mut network, "acme");
-    assert_eq!(network.ok(&["get", "first"])["value"], "value");
-    network.quipu(&["get", "later"]).expect(4);
-    let last_term = term(&network.ok(&["block", "show"]));
+    assert_eq!(network.ok("get first")["value"], "value");
+    network.run("get later").expect(4);
+    let last_term = term(&network.ok("block show"));
     assert_eq!(network.verify(&["acme"])[0]["recoveries"].rows().len(), 1);
 
     // What it wrote since is lost as well: the organisations have not decided to give that up.
     std::fs::remove_dir_all(network.path("acme/data")).unwrap();
     std::fs::rename(network.path("older"), network.path("acme/data")).unwrap();
-    let refused = network
-        .daemon(&["recover", "--dir", "acme", "--signed", "go-on"])
-        .expect(1);
+    let refused = network.daemon("recover --dir acme --signed go-on").expect(1);
     assert!(refused.err.contains("was recovered once already"), "{}", refused.err);
 
     // Once they have, this node signs nothing in a term in which it has signed before: there can be no evidence against it.
     std::fs::remove_file(network.path("acme/watermark")).unwrap();
     go_on(&mut network, "acme");
-    let again = network.ok(&["tx", "put", "again", "value"]);
-    let block = network.ok(&["block", "show", &text(&again["height"])]);
+    let again = network.ok("tx put again value");
+    let block = network.ok(&format!("block show {}", text(&again["height"])));
     assert!(term(&block) > last_term, "{block}");
 }
 
@@ -227,11 +219,10 @@ fn blocks_that_the_survivor_has_lost_are_reported_and_abandoned() {
 #[test]
 fn a_network_without_certificates_is_told_that_it_stays_with_the_survivor() {
     let mut network = Network::found_with(&["acme", "bank"], &["--without-certificates"]);
-    network.ok(&["tx", "put", "first", "value"]);
+    network.ok("tx put first value");
     network.destroy("bank");
     network.stop("acme");
-    let request = ["recover", "--dir", "acme", "--request", "go-on"];
-    let before = network.daemon(&request).expect(0).out;
+    let before = network.daemon("recover --dir acme --request go-on").expect(0).out;
     let after = go_on(&mut network, "acme");
     for said in [before, after] {
         assert!(
@@ -239,5 +230,5 @@ fn a_network_without_certificates_is_told_that_it_stays_with_the_survivor() {
             "{said}"
         );
     }
-    assert_eq!(network.ok(&["get", "first"])["value"], "value");
+    assert_eq!(network.ok("get first")["value"], "value");
 }

@@ -23,10 +23,10 @@ fn shown(network: &Network, name: &str) -> Value {
 fn a_node_that_lost_its_disk_comes_back_as_a_new_one_and_has_everything_again() {
     let network = Network::up(3);
     load::write_while(network.dir(), "client.key", 2, |count| count < by_tier(60, 200));
-    network.quipu(&["network", "stop", "node3"]).expect(0);
+    network.ok("network stop node3");
     std::fs::remove_dir_all(network.path("node3/data")).unwrap();
     // The old directory is never taken for the one that it was.
-    let refused = network.quipu(&["network", "start", "node3"]);
+    let refused = network.run("network start node3");
     assert_ne!(refused.code, Some(0), "{}", refused.out);
 
     daemon::init(network.dir(), "again");
@@ -38,8 +38,7 @@ fn a_node_that_lost_its_disk_comes_back_as_a_new_one_and_has_everything_again() 
     let again = daemon::start(network.dir(), "again");
 
     put(&network, 0);
-    let replace = ["node", "replace", "node3", "again/node.pub.toml"];
-    network.quipu(&replace).expect(0);
+    network.ok("node replace node3 again/node.pub.toml");
     put(&network, 1);
     wait_for("the node has backfilled the chain", || {
         put(&network, 2);
@@ -50,15 +49,15 @@ fn a_node_that_lost_its_disk_comes_back_as_a_new_one_and_has_everything_again() 
     });
     let log = again.log();
     assert!(log.contains("state sync complete"), "{log}");
-    network.quipu(&["node", "promote", "again"]).expect(0);
+    network.ok("node promote again");
     // Of three voters one more can go now.
-    network.quipu(&["network", "stop", "node2"]).expect(0);
+    network.ok("network stop node2");
     put(&network, 3);
-    let found = network.quipu(&["get", "key3"]).expect(0).json();
+    let found = network.ok("get key3");
     assert_eq!(text(&found["value"]), "value3");
 
     again.stop();
-    let verified = network.quipu(&["verify", "again", "--genesis", "genesis.toml"]);
+    let verified = network.run("verify again --genesis genesis.toml");
     let verified = verified.expect(0).json();
     assert_eq!((&verified["ok"], &verified["unchecked"]), (&json!(true), &json!([])));
 }

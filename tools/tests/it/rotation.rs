@@ -12,7 +12,7 @@ use crate::site::Site;
 fn rotate(site: &Site, name: &str) {
     daemon(site.dir(), &["rotate", "--dir", name]).expect(0);
     let rotate = format!("node rotate {name} {name}/node.next.pub.toml --timeout 60s");
-    site.quipu(&rotate).expect(0);
+    site.run(&rotate).expect(0);
     let answers =
         |node: &serde_json::Value| node["name"] == name && (node["role"] == "leader" || node["role"] == "follower");
     wait_until("the node answers with its new key", || {
@@ -34,13 +34,13 @@ fn clients_and_new_nodes_follow_the_rotation_of_every_key() {
     }
     site.put("after");
     forget(&site);
-    site.quipu("get before --timeout 60s").expect(0);
+    site.ok("get before --timeout 60s");
     // From another folder, `a` names the running node and not its directory.
     let verify = ["verify", "a", "--genesis", "../genesis.toml", "--key", "../client.key"];
     quipu(&site.path("b"), &verify).expect(0);
 
     site.init("d", &free_address(), &[]);
-    site.quipu("node add d/node.pub.toml --timeout 60s").expect(0);
+    site.ok("node add d/node.pub.toml --timeout 60s");
     site.start("d");
     let is_learner = |node: &serde_json::Value| node["name"] == "d" && node["role"] == "learner";
     wait_until("the new node has joined", || site.status().iter().any(is_learner));
@@ -60,17 +60,17 @@ fn a_client_remembers_a_rotation_and_no_longer_believes_the_old_key() {
     site.start("a");
     site.put("key");
     rotate(&site, "a");
-    site.quipu("get key --timeout 60s").expect(0);
+    site.ok("get key --timeout 60s");
 
     // The holder of the old key answers at the node's address.
     site.kill("a");
     site.start("stolen");
     wait_until("the client refuses the old key", || {
-        let (_, message) = site.quipu("get key --timeout 1s").expect(5).error();
+        let (_, message) = site.run("get key --timeout 1s").expect(5).error();
         message.contains("another key than expected") && message.contains("no proof")
     });
     forget(&site);
-    site.quipu("get key --timeout 60s").expect(0);
+    site.ok("get key --timeout 60s");
 }
 
 #[test]
@@ -84,10 +84,10 @@ fn a_node_of_another_network_is_not_believed() {
     theirs.put("key");
     // It admits our client, and has a valid proof of a rotation in its own chain.
     let member = format!("member add ours {}", ours.path("client.key").display());
-    theirs.quipu(&member).expect(0);
+    theirs.run(&member).expect(0);
     rotate(&theirs, "a");
     wait_until("the client refuses the proof", || {
-        let (_, message) = ours.quipu("get key --timeout 1s").expect(5).error();
+        let (_, message) = ours.run("get key --timeout 1s").expect(5).error();
         message.contains("the node's proof of that key is not valid")
     });
     assert!(!ours.path(".cache").exists());

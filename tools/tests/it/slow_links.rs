@@ -26,7 +26,7 @@ fn fill(site: &Site, contact: &str, count: usize) {
     }
     site.write("rows.csv", rows);
     let import = format!("tx import rows.csv --key key --value value --timeout 300s --contact {contact}");
-    site.quipu(&import).expect(0);
+    site.run(&import).expect(0);
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn an_answer_that_takes_seconds_to_arrive_is_waited_for() {
     site.found();
     site.start_all();
     fill(&site, &format!("{}@{direct}", site.key("a")), count);
-    let scan = site.quipu("scan --limit 1000 --timeout 120s").expect(0).json();
+    let scan = site.ok("scan --limit 1000 --timeout 120s");
     assert_eq!(scan["entries"].as_array().unwrap().len(), count);
 }
 
@@ -81,7 +81,7 @@ fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
     site.found();
     let follower = init_behind(&mut site, &links, "b", quality);
     site.start_all();
-    site.quipu("node add b/node.pub.toml --timeout 60s").expect(0);
+    site.ok("node add b/node.pub.toml --timeout 60s");
     // The client bypasses both links.
     let contacts = format!("{}@{leader},{}@{follower}", site.key("a"), site.key("b"));
     site.variables.push(("QUIPU_CONTACTS", contacts));
@@ -143,8 +143,8 @@ fn measure(quality: Quality, timing: &str) -> String {
         terms.max().unwrap()
     };
     let before = term(&site);
-    let commits = site.quipu("bench --clients 1 --transactions 100").expect(0).out;
-    let load = site.quipu("bench --clients 200 --seconds 10").expect(0).out;
+    let commits = site.run("bench --clients 1 --transactions 100").expect(0).out;
+    let load = site.run("bench --clients 200 --seconds 10").expect(0).out;
     fill(&site, &contacts[0], 2_000);
     let elections = term(&site) - before;
 
@@ -162,7 +162,7 @@ fn measure(quality: Quality, timing: &str) -> String {
         });
     }
 
-    site.quipu("node add d/node.pub.toml --timeout 120s").expect(0);
+    site.ok("node add d/node.pub.toml --timeout 120s");
     let started = Instant::now();
     site.start("d");
     while !site.log("d").contains("node started") {

@@ -29,8 +29,8 @@ fn transactions_are_built_signed_and_explained() {
 }
 
 fn deletes_and_lists_of_operations_are_atomic_and_name_what_failed(network: &Network) {
-    network.run("tx put a 1").expect(0);
-    let version = network.run("get a").expect(0).json()["version"].clone();
+    network.ok("tx put a 1");
+    let version = network.ok("get a")["version"].clone();
     for condition in ["--if-absent", "--if-value 2", "--if-version 0.0"] {
         let failed = network.run(&format!("tx delete a {condition}")).expect(6).json();
         assert_eq!(failed["failed_operation"], "0", "{condition}");
@@ -74,14 +74,14 @@ fn deletes_and_lists_of_operations_are_atomic_and_name_what_failed(network: &Net
     let applied = apply(network, &operations).expect(0).json();
     assert_eq!(applied.get("failed_operation"), Some(&Value::Null));
     assert_eq!(state(network), "hex:ff=hex:fe\n");
-    network.run("tx delete --hex ff --if-value fe").expect(0);
+    network.ok("tx delete --hex ff --if-value fe");
     assert_eq!(state(network), "");
     network.run("tx delete a --if-present").expect(6);
 }
 
 fn errors_escape_keys_values_and_file_names(network: &Network) {
-    let id = text(&network.run("tx put a 1").expect(0).json()["id"]);
-    network.run(&format!("receipt get {id} --out receipt")).expect(0);
+    let id = text(&network.ok("tx put a 1")["id"]);
+    network.ok(&format!("receipt get {id} --out receipt"));
     network.write("\x1b[2J", "\x1b[2J".repeat(1000));
     let lines = [
         "get \x1b[2J",
@@ -117,7 +117,7 @@ fn transactions_signed_offline_take_effect_only_when_they_are_submitted(network:
     let signed = files.map(|(command, file)| sign(command, file));
     assert_eq!(state(network), "");
     for (((_, file), signed), after) in files.iter().zip(signed).zip(["a=1\n", "a=1\nb=2\n", "b=2\n"]) {
-        let executed = network.run(&format!("tx submit {file}")).expect(0).json();
+        let executed = network.ok(&format!("tx submit {file}"));
         assert_eq!(executed["id"], signed["id"]);
         assert_eq!(state(network), after);
     }
@@ -131,11 +131,11 @@ fn transactions_signed_offline_take_effect_only_when_they_are_submitted(network:
     network.run("tx put c 3 --offline --save c --wait certified").expect(2);
 
     // The default expiry follows a maximum lifetime that is lower than the one in the genesis.
-    network.run("parameter set max_lifetime 1min").expect(0);
-    network.run("tx put c 3").expect(0);
+    network.ok("parameter set max_lifetime 1min");
+    network.ok("tx put c 3");
     network.run("tx put c 3 --expires-in 5min").expect(6);
     network.write("records.ndjson", "{\"id\": \"d\"}\n");
-    network.run("tx import records.ndjson --key id").expect(0);
+    network.ok("tx import records.ndjson --key id");
 }
 
 fn a_receipt_verifies_only_the_file_whose_hash_took_effect(network: &Network) {
@@ -145,7 +145,7 @@ fn a_receipt_verifies_only_the_file_whose_hash_took_effect(network: &Network) {
     network.write("changed", "a".repeat(999_999) + "b");
     let verify = |executed: CommandOutput, file: &str| {
         let id = text(&executed.json()["id"]);
-        network.run(&format!("receipt get {id} --out receipt")).expect(0);
+        network.ok(&format!("receipt get {id} --out receipt"));
         network.run(&format!("receipt verify receipt --genesis genesis.toml --file {file}"))
     };
     let put = |options| network.run(&format!("tx put doc --hash-file original {options}"));
@@ -153,7 +153,7 @@ fn a_receipt_verifies_only_the_file_whose_hash_took_effect(network: &Network) {
     let matched = verify(put("--if-absent").expect(0), "original").expect(0).json();
     let expected = json!({"file": "original", "hash": hash, "namespace": "default", "key": "doc"});
     assert_eq!(matched["matched"], expected);
-    assert_eq!(network.run("get doc").expect(0).json()["value"], hash);
+    assert_eq!(network.ok("get doc")["value"], hash);
     assert_eq!(
         verify(put("--if-present"), "changed").expect(3).error().0,
         "another_file"

@@ -20,17 +20,15 @@ use quipu_testkit::wait_for;
 use serde_json::{Value, json};
 
 use crate::fixture::{signed_by, transactions_of};
-use crate::organisations::Network;
+use crate::organisations::{BOTH, Network};
 use crate::policies::{assert_mentions, error_of};
 use crate::run::Rows as _;
 use crate::run::{self, CommandOutput, text};
 
-const BOTH: &str = "--administrator acme.key --administrator bank.key";
-
 /// Runs a command whose arguments are separated by spaces.
 #[track_caller]
 fn run(network: &Network, code: i32, line: &str) -> CommandOutput {
-    network.quipu(&Vec::from_iter(line.split(' '))).expect(code)
+    network.run(line).expect(code)
 }
 
 /// Runs `request show` without a network.
@@ -49,7 +47,7 @@ fn edit(network: &Network, from: &str, to: &str, edit: impl FnOnce(&mut RequestB
 
 /// The chain's level and each node's.
 fn levels(network: &Network) -> Value {
-    let status = run(network, 0, "network status").json();
+    let status = network.ok("network status");
     let nodes = status["nodes"].rows().iter().map(|node| node["level"].clone());
     json!([status["level"], Value::from_iter(nodes)])
 }
@@ -57,23 +55,23 @@ fn levels(network: &Network) -> Value {
 #[test]
 fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
     let mut network = Network::found(&["acme", "bank"]);
-    network.ok(&["tx", "put", "first", "value"]);
+    network.ok("tx put first value");
     let add = "namespace add deeds --policy owned --writers everyone";
-    run(&network, 0, &format!("{add} {BOTH} --sign stale"));
+    network.ok(&format!("{add} {BOTH} --sign stale"));
 
     // A learner that is not running holds the upgrade back.
     network.init("dune");
-    network.change(&["node", "add", "dune/node.pub.toml"]);
+    network.change("node add dune/node.pub.toml");
     let (code, message) = run(&network, 6, &format!("network upgrade {BOTH} --timeout 3s")).error();
     assert!(
         code == "nodes_not_ready" && message.contains("dune does not respond"),
         "{message}"
     );
     assert_eq!(levels(&network), json!(["0", ["5", "5", null]]));
-    network.change(&["node", "remove", "dune"]);
+    network.change("node remove dune");
     assert_eq!(run(&network, 6, "request send stale").error().0, "overtaken");
 
-    run(&network, 0, &format!("{add} --administrator acme.key --sign deeds"));
+    network.ok(&format!("{add} --administrator acme.key --sign deeds"));
     assert!(RequestFile::<SignedRequest>::read(&network.path("deeds")).is_err());
     let expected = json!([
         "upgrades the chain to protocol level 1",
@@ -85,7 +83,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
         error_of(&run(&network, 6, "request send deeds"))["detail"],
         "not_approved"
     );
-    let signed = run(&network, 0, "request sign deeds --administrator bank.key").json();
+    let signed = network.ok("request sign deeds --administrator bank.key");
     assert_eq!(signed["approvals"], json!(["acme", "bank"]));
 
     // A fault in the last request stops the first.
@@ -108,61 +106,49 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
     assert_eq!(levels(&network), json!(["0", ["5", "5"]]));
 
     // These leave what an interruption after the first and after the second step would.
-    run(&network, 0, &format!("network upgrade {BOTH} --sign upgrade"));
-    run(&network, 0, "request send upgrade");
-    run(&network, 0, "request send upgrade");
-    assert_eq!(
-        run(&network, 0, &format!("network upgrade {BOTH}")).json()["already"],
-        true
-    );
+    network.ok(&format!("network upgrade {BOTH} --sign upgrade"));
+    network.ok("request send upgrade");
+    network.ok("request send upgrade");
+    assert_eq!(network.ok(&format!("network upgrade {BOTH}"))["already"], true);
     assert_eq!(levels(&network), json!(["5", ["5", "5"]]));
-    run(
-        &network,
-        0,
-        &format!("namespace add late --policy assets --writers everyone {BOTH} --sign late"),
-    );
+    network.ok(&format!(
+        "namespace add late --policy assets --writers everyone {BOTH} --sign late"
+    ));
     edit(&network, "deeds", "partial", |bundle| bundle.change = None);
-    run(&network, 0, "request send partial");
+    network.ok("request send partial");
     assert_eq!(
         error_of(&run(&network, 6, "request send late"))["detail"],
         "wrong_sequence"
     );
-    let height = run(&network, 0, "request send deeds").json()["height"].take();
-    run(&network, 0, "tx put plot house --namespace deeds");
+    let height = network.ok("request send deeds")["height"].take();
+    network.ok("tx put plot house --namespace deeds");
 
     reuse_the_names_of_an_organisation(&network);
-    assert_eq!(run(&network, 0, "request send deeds").json()["height"], height);
+    assert_eq!(network.ok("request send deeds")["height"], height);
     assert_eq!(network.verify(&["bank"])[0]["protocol_level"], "5");
 }
 
 fn reuse_the_names_of_an_organisation(network: &Network) {
     for key in ["city.key", "carl.key"] {
-        run(network, 0, &format!("key generate {key}"));
+        network.ok(&format!("key generate {key}"));
     }
-    run(
-        network,
-        0,
-        "genesis organisation city --administrator city.key --member carl=carl.key --out city.toml",
-    );
+    network.ok("genesis organisation city --administrator city.key --member carl=carl.key --out city.toml");
     let add = format!("organisation add city.toml {BOTH}");
-    run(network, 0, &format!("{add} --sign plain"));
+    network.ok(&format!("{add} --sign plain"));
     RequestFile::<SignedRequest>::read(&network.path("plain")).unwrap();
-    run(network, 0, "request send plain");
-    run(network, 0, &format!("organisation remove city {BOTH}"));
+    network.ok("request send plain");
+    network.ok(&format!("organisation remove city {BOTH}"));
     assert_eq!(run(network, 1, &add).error().0, "name_reused");
-    run(network, 0, &format!("{add} --reuse-name --sign reuse"));
+    network.ok(&format!("{add} --reuse-name --sign reuse"));
     for former in ["former member 'carl'", "former organisation 'city'"] {
         assert_mentions(&show_offline(network, "reuse")["changes"], former);
     }
     // An earlier release writes the same request without the names.
     edit(network, "reuse", "silent", |bundle| bundle.reused_names.clear());
-    assert_mentions(
-        &run(network, 0, "request show silent").json()["changes"],
-        "former member 'carl'",
-    );
+    assert_mentions(&network.ok("request show silent")["changes"], "former member 'carl'");
     assert_eq!(run(network, 1, "request send silent").error().0, "name_reused");
-    run(network, 0, "request send reuse");
-    run(network, 0, "request send silent --reuse-name");
+    network.ok("request send reuse");
+    network.ok("request send silent --reuse-name");
 
     let system = run(
         network,

@@ -37,8 +37,7 @@ fn get_state_proofs(network: &Network, height: &str) {
     get("colour", "now", &[]).expect(0);
     get("colour", "past", &["--at", height]).expect(0);
     get("shape", "nothing", &[]).expect(4);
-    let scan = ["scan", "key1", "--limit", "200", "--proof", "--out", "several"];
-    network.quipu(&scan).expect(0);
+    network.run("scan key1 --limit 200 --proof --out several").expect(0);
 }
 
 fn expect_state_proofs_true(network: &Network) {
@@ -58,16 +57,16 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
         return;
     }
     let network = Network::up(3);
-    let put = network.quipu(&["tx", "put", "colour", "red"]).expect(0).json();
-    let failed = network.quipu(&["tx", "put", "--if-absent", "colour", "blue"]);
+    let put = network.ok("tx put colour red");
+    let failed = network.run("tx put --if-absent colour blue");
     let failed = failed.expect(6).json();
     let many: String = (0..300)
         .map(|number| format!("{{\"id\": \"key{number}\"}}\n"))
         .collect();
     network.write("many.ndjson", many);
-    network.quipu(&["tx", "import", "many.ndjson", "--key", "id"]).expect(0);
-    network.quipu(&["node", "remove", "node3"]).expect(0);
-    network.run("tx put colour green --wait certified").expect(0);
+    network.ok("tx import many.ndjson --key id");
+    network.ok("node remove node3");
+    network.ok("tx put colour green --wait certified");
     let receipt = |id: &str, more: &[&str]| {
         network
             .quipu(&[&["receipt", "get", id, "--out"], more].concat())
@@ -76,10 +75,10 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
     receipt(&text(&put["id"]), &["put", "--newest"]);
     receipt(&text(&failed["id"]), &["failed"]);
     get_state_proofs(&network, &text(&put["height"]));
-    let block = network.quipu(&["block", "show"]).expect(0).json();
+    let block = network.ok("block show");
     let known = format!("{}:{}", text(&block["height"]), text(&block["hash"]));
-    network.quipu(&["network", "down"]).expect(0);
-    network.quipu(&["export", "node1", "--out", "chain"]).expect(0);
+    network.ok("network down");
+    network.ok("export node1 --out chain");
 
     let proven = network
         .verify_py(&["export", "chain", "--expect", &known])

@@ -9,7 +9,7 @@ use quipu_ledger::evidence::Evidence;
 use quipu_ledger::store::{LogChange, Store};
 use serde_json::Value;
 
-use crate::run::{self, CommandOutput, said, text};
+use crate::run::{self, CommandOutput, said, text, words};
 
 /// A network of three in the subfolder `net`, so that `node1` names a running node and `net/node1` its folder.
 struct Network(run::network::Network);
@@ -18,22 +18,21 @@ impl Network {
     fn up() -> Self {
         let network = Self(run::network::Network::none());
         run::network::create(&network.0.path("net"), 3);
-        network.quipu(&["network", "up", "--dir", "net", "--detach"]).expect(0);
+        network.run("network up --dir net --detach").expect(0);
         network
     }
 
-    fn quipu(&self, words: &[&str]) -> CommandOutput {
-        said(self.0.command(words).env("QUIPU_NETWORK", "net"))
+    fn run(&self, line: &str) -> CommandOutput {
+        said(self.0.command(&words(line)).env("QUIPU_NETWORK", "net"))
     }
 
     /// `verify`, with the genesis.
-    fn verify(&self, words: &[&str]) -> CommandOutput {
-        self.quipu(&[&["verify", "--genesis", "net/genesis.toml"], words].concat())
+    fn verify(&self, arguments: &str) -> CommandOutput {
+        self.run(&format!("verify --genesis net/genesis.toml {arguments}"))
     }
 
     fn put(&self, value: &str) {
-        self.quipu(&["tx", "put", "key", value, "--wait", "certified"])
-            .expect(0);
+        self.run(&format!("tx put key {value} --wait certified")).expect(0);
     }
 }
 
@@ -50,28 +49,28 @@ fn running_nodes_and_copies_are_verified_and_compared() {
 }
 
 fn the_chain_of_a_running_node_is_verified_by_its_headers_or_by_all_of_it(network: &Network) {
-    let headers = network.verify(&["node2", "--level", "headers"]).expect(0).json();
+    let headers = network.verify("node2 --level headers").expect(0).json();
     assert_eq!(
         (&headers["level"], &headers["transactions"]),
         (&"headers".into(), &"0".into())
     );
     assert!(height(&headers) >= 3 && !headers["certified"].is_null(), "{headers}");
-    let replay = network.verify(&["node2"]).expect(0).json();
+    let replay = network.verify("node2").expect(0).json();
     assert_eq!(
         (&replay["transactions"], &replay["findings"]),
         (&"3".into(), &Value::Array(vec![]))
     );
 
     // A copy of one of them, taken earlier than what the others have by now.
-    network.quipu(&["network", "stop", "node1"]).expect(0);
+    network.run("network stop node1").expect(0);
     network.put("later");
-    let behind = network.verify(&["net/node1", "--against", "node2"]).expect(0).json();
+    let behind = network.verify("net/node1 --against node2").expect(0).json();
     assert_eq!(
         (&behind["ok"], &behind["against"]["relation"]),
         (&true.into(), &"shorter".into())
     );
     assert!(height(&behind["against"]) > height(&behind), "{behind}");
-    let stopped = network.verify(&["net/node1", "--against", "node1"]).expect(5);
+    let stopped = network.verify("net/node1 --against node1").expect(5);
     assert_eq!(stopped.out, "", "the node is stopped: nothing was compared");
 }
 
@@ -102,18 +101,15 @@ fn rewrite(net: &Path, from: &Path, into: &Path) -> Height {
 }
 
 fn a_leader_who_wrote_two_histories_is_named_in_a_file_that_convinces_others(network: &Network) {
-    network.quipu(&["network", "down"]).expect(0);
-    let same = network
-        .verify(&["net/node1", "--against", "net/node2"])
-        .expect(0)
-        .json();
+    network.run("network down").expect(0);
+    let same = network.verify("net/node1 --against net/node2").expect(0).json();
     assert_eq!(
         (&same["against"]["findings"], &same["against"]["liars"]),
         (&Value::Array(vec![]), &Value::Array(vec![]))
     );
 
-    network.quipu(&["export", "net/node2", "--out", "chain"]).expect(0);
-    let exported = network.verify(&["chain", "--against", "net/node3"]).expect(0).json();
+    network.run("export net/node2 --out chain").expect(0);
+    let exported = network.verify("chain --against net/node3").expect(0).json();
     assert_eq!(exported["against"]["findings"], Value::Array(vec![]));
 
     let dir = network.0.dir();
@@ -124,17 +120,15 @@ fn a_leader_who_wrote_two_histories_is_named_in_a_file_that_convinces_others(net
         data.join("store")
     };
     let height = rewrite(&dir.join("net"), &store, &dir.join("forged"));
-    let alone = network.verify(&["forged"]).expect(0).json(); // sound by itself
+    let alone = network.verify("forged").expect(0).json(); // sound by itself
     assert_eq!(text(&alone["on_trust"]), "1");
-    network.verify(&["forged", "--certified"]).expect(3);
-    network.quipu(&["export", "forged", "--out", "false"]).expect(0);
+    network.verify("forged --certified").expect(3);
+    network.run("export forged --out false").expect(0);
     for forged in ["forged", "false"] {
-        let said = network.verify(&[forged, "--against", "net/node1"]).expect(3);
+        let said = network.verify(&format!("{forged} --against net/node1")).expect(3);
         assert_eq!(said.json()["against"]["findings"][0]["kind"], "fork", "{forged}");
     }
-    let said = network
-        .verify(&["net/node1", "--against", "forged", "--evidence", "proofs"])
-        .expect(3);
+    let said = network.verify("net/node1 --against forged --evidence proofs").expect(3);
     let against = &said.json()["against"];
     assert_eq!(
         (&against["relation"], &against["findings"][0]["kind"]),

@@ -11,14 +11,10 @@ fn released_nodes_are_archived_up_to_their_last_transaction() {
     for name in NODES {
         assert_runs(&network, name, Version::Released);
         let put = released(&network, &format!("tx put last {name}")).expect(0).json();
-        network
-            .run(&format!("archive create {name} --to archive --segment-blocks 4"))
-            .expect(0);
+        network.ok(&format!("archive create {name} --to archive --segment-blocks 4"));
         let block = format!("{}:{}", text(&put["height"]), text(&put["block"]));
-        network
-            .run(&format!(
-                "verify archive --genesis genesis.toml --certified --expect {block}"
-            ))
-            .expect(0);
+        network.ok(&format!(
+            "verify archive --genesis genesis.toml --certified --expect {block}"
+        ));
     }
 }

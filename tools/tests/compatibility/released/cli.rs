@@ -169,9 +169,7 @@ fn operate_nodes(network: &Network) {
     released(network, 0, "bench --transactions 50 --clients 2");
     // Only today's CLI reads the backup: a release need not open what a later version has stored.
     let backup = text(&released(network, 0, "backup create --node node3")["backup"]);
-    network
-        .quipu(&["backup", "verify", &backup, "--genesis", "genesis.toml"])
-        .expect(0);
+    network.ok(&format!("backup verify {backup} --genesis genesis.toml"));
 }
 
 fn compare_offline_commands(network: &Network) {

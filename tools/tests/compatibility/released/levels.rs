@@ -61,7 +61,7 @@ fn upgrade_to_the_highest_level(format: u8) {
     let writes = Load::during(&network, |load| {
         refuse_with_a_released_voter(&network, load);
         let learner = refuse_with_a_released_learner(&network, load);
-        network.run("network upgrade").expect(0);
+        network.ok("network upgrade");
         let record = network
             .run(&format!("get level/{} --namespace quipu.system", Level::HIGHEST))
             .expect(0);
@@ -87,10 +87,10 @@ fn upgrade_to_the_highest_level(format: u8) {
 
     clients::pay_and_verify(&network);
     for name in NODES {
-        network.run(&format!("network stop {name}")).expect(0);
+        network.ok(&format!("network stop {name}"));
     }
     for name in NODES {
-        network.run(&format!("verify {name} --genesis genesis.toml")).expect(0);
+        network.ok(&format!("verify {name} --genesis genesis.toml"));
     }
 }
 

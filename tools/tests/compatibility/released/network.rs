@@ -181,7 +181,7 @@ pub(super) fn contact(network: &Network, name: &str) -> String {
 pub(super) fn stop_at_common_tip(network: &Network, last_write: u64) {
     // After the last write, the leader appends one empty block that records the execution results.
     wait_for("the chain ends with an empty block", || {
-        let last = network.quipu(&["block", "show"]).expect(0).json();
+        let last = network.ok("block show");
         let is_final = last["transactions"] == json!([]) && number(&last["executed"]) >= last_write;
         is_final.then_some(()).ok_or(last.to_string())
     });

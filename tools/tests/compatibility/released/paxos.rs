@@ -46,12 +46,12 @@ fn verify_chain_with_adoption(format: u8) {
     for write in [&adopted, &later] {
         let id = text(&write["id"]);
         let file = format!("{id}.receipt");
-        network.run(&format!("receipt get {id} --out {file}")).expect(0);
+        network.ok(&format!("receipt get {id} --out {file}"));
         let verify = format!("receipt verify {file} --genesis genesis.toml --applied --id {id}");
         released(&network, &verify).expect(0);
         run_python_verifier(&network, &["receipt", &file]);
     }
-    network.run("get later --proof --out later.proof").expect(0);
+    network.ok("get later --proof --out later.proof");
     released(&network, "proof verify later.proof --genesis genesis.toml").expect(0);
     run_python_verifier(&network, &["proof", "later.proof"]);
 

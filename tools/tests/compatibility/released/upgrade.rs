@@ -97,7 +97,7 @@ pub(super) fn write_with_leader(network: &Network, load: &Load, name: &str) {
 
 /// Asserts that the state holds exactly the acknowledged writes.
 pub(super) fn assert_state(network: &Network, writes: &[Write]) {
-    let scan = network.quipu(&["scan", "--limit", "1000000"]).expect(0).json();
+    let scan = network.ok("scan --limit 1000000");
     let entries = scan["entries"].as_array().unwrap().iter();
     let stored: Vec<_> = entries
         .map(|entry| (text(&entry["key"]), text(&entry["value"])))
@@ -112,8 +112,7 @@ pub(super) fn assert_state(network: &Network, writes: &[Write]) {
 
 /// Asserts that the chain holds each acknowledged write exactly once, at the acknowledged height, and nothing else.
 fn assert_chain(network: &Network, mut writes: Vec<Write>) {
-    let export = ["export", "node1", "--format", "ndjson", "--out", "chain.ndjson"];
-    network.quipu(&export).expect(0);
+    network.ok("export node1 --format ndjson --out chain.ndjson");
     let blocks = parse_lines(&fs::read_to_string(network.path("chain.ndjson")).unwrap());
     let mut stored = Vec::new();
     for block in blocks.as_array().unwrap() {

@@ -107,9 +107,7 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
     // The tolerance is seven standard deviations of the number of keys that move.
     let (keys, tolerance) = by_tier((2_500, 150), (10_000, 300));
     let (network, nodes) = (Network::none(), by_tier(1, 3));
-    network
-        .run(&format!("network up --shards 3 --nodes {nodes} --detach"))
-        .expect(0);
+    network.ok(&format!("network up --shards 3 --nodes {nodes} --detach"));
     let runtime = quipu_client::transport::runtime().unwrap();
     let shards = runtime.block_on(connect(&network));
     let mut preload = Vec::from_iter((0..keys).map(|number| put(&format!("key/{number}"), number.to_string())));
@@ -140,7 +138,7 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
             scope.spawn(|| runtime.block_on(join_all((0..4).map(|writer| write_until(&shards, writer, &stop)))));
         let added = scope.spawn(|| {
             interrupt(&network, "shard add");
-            network.run("shard add --timeout 120s").expect(0).json()
+            network.ok("shard add --timeout 120s")
         });
         let added = added.join();
         stop.store(true, Ordering::Relaxed);
@@ -195,9 +193,7 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
         interrupt(&network, "shard remove shard1");
         network.run("shard add").expect(6);
         assert_eq!(
-            column(&network.run("shard move").expect(0).json(), "keys")
-                .iter()
-                .sum::<usize>(),
+            column(&network.ok("shard move"), "keys").iter().sum::<usize>(),
             expected.len()
         );
         assert!(has_expected(
@@ -205,7 +201,7 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
         ));
     }
 
-    network.run("network down").expect(0);
+    network.ok("network down");
     for node in 1..=nodes {
         let linked = (2..=4).map(|shard| format!(" --linked shard{shard}/node{node} shard{shard}/genesis.toml"));
         let verified = network.run(&format!(
@@ -220,7 +216,7 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
 fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
     let [north, south] = [Network::up(1), Network::up(1)];
     let other = south.dir().to_str().unwrap();
-    south.run("tx put taken 1").expect(0);
+    south.ok("tx put taken 1");
     assert!(
         north
             .run(&format!("shard init {other}"))
@@ -228,13 +224,10 @@ fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
             .err
             .contains("already has keys")
     );
-    south.run("tx delete taken").expect(0);
+    south.ok("tx delete taken");
     north.run("shard list").expect(6);
 
-    let written = north
-        .run(&format!("shard init {other} --sign requests"))
-        .expect(0)
-        .json();
+    let written = north.ok(&format!("shard init {other} --sign requests"));
     let requests = written["requests"].rows();
     let send = |request: &Value| {
         let is_north = request["network"] == north.run("network status").json()["network"];
@@ -246,17 +239,14 @@ fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
     for request in requests {
         send(request).expect(0);
     }
-    let listed = north.run(&format!("shard list --ledger {other}")).expect(0).json();
+    let listed = north.ok(&format!("shard list --ledger {other}"));
     assert_eq!(column(&listed, "buckets").iter().sum::<usize>(), 4096);
     let name = south.dir().file_name().unwrap().to_str().unwrap();
     north.run(&format!("link remove {name}")).expect(6);
 
     let runtime = quipu_client::transport::runtime().unwrap();
     let idle_client = runtime.block_on(connect(&north));
-    let left = north
-        .run(&format!("shard remove {name} --ledger {other}"))
-        .expect(0)
-        .json();
+    let left = north.ok(&format!("shard remove {name} --ledger {other}"));
     assert_eq!(column(&left, "buckets"), [4096]);
     north.run(&format!("link remove {name}")).expect(0);
     south.down();
@@ -265,5 +255,5 @@ fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
     runtime
         .block_on(idle_client.apply(&Vec::from_iter((0..40).map(|key| put(&key.to_string(), "")))))
         .unwrap();
-    assert_eq!(column(&north.run("shard list").expect(0).json(), "keys"), [40]);
+    assert_eq!(column(&north.ok("shard list"), "keys"), [40]);
 }

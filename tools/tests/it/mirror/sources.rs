@@ -321,7 +321,7 @@ mod full_tier {
     #[ignore = "full tier"]
     fn a_network_without_certificates_is_mirrored_with_a_warning() {
         let founded = organisations::Network::found_with(&["acme"], &["--without-certificates"]);
-        founded.ok(&["tx", "put", "only", "value"]);
+        founded.ok("tx put only value");
         let (elsewhere, dir) = (Network::none(), founded.dir().display());
         let options = format!("--network {dir}/genesis.toml --key {dir}/clerk-acme.key");
         for database in Database::both(&elsewhere, "quipu") {

@@ -11,6 +11,9 @@ use crate::run::folder::Folder;
 use crate::run::founding::Founding;
 use crate::run::{CommandOutput, command, daemon, said, words};
 
+/// The options with which two organisations approve a change.
+pub(crate) const BOTH: &str = "--administrator acme.key --administrator bank.key";
+
 /// Local nodes, each in a folder named after it, and the seed nodes through which commands reach them.
 pub(crate) struct Network {
     folder: Folder,
@@ -66,8 +69,8 @@ impl Network {
         self.quipu(&words(line))
     }
 
-    pub(crate) fn daemon(&self, words: &[&str]) -> CommandOutput {
-        daemon::daemon(self.dir(), words)
+    pub(crate) fn daemon(&self, line: &str) -> CommandOutput {
+        daemon::daemon(self.dir(), &words(line))
     }
 
     pub(crate) fn init(&self, name: &str) {
@@ -91,25 +94,20 @@ impl Network {
 
     /// Runs a command that must succeed, and returns its output.
     #[track_caller]
-    pub(crate) fn ok(&self, words: &[&str]) -> Value {
-        self.quipu(words).expect(0).json()
+    pub(crate) fn ok(&self, line: &str) -> Value {
+        self.run(line).expect(0).json()
     }
 
     /// The same for a change that two organisations approve.
     #[track_caller]
-    pub(crate) fn change(&self, words: &[&str]) -> Value {
-        let approving = ["--administrator", "acme.key", "--administrator", "bank.key"];
-        self.ok(&[words, &approving].concat())
+    pub(crate) fn change(&self, line: &str) -> Value {
+        self.ok(&format!("{line} {BOTH}"))
     }
 
     /// Stops all nodes and verifies each store against the genesis alone.
     pub(crate) fn verify(&mut self, names: &[&str]) -> Vec<Value> {
         std::mem::take(&mut self.running).values().for_each(Process::stop);
-        let verify = |name: &&str| {
-            self.quipu(&["verify", name, "--genesis", "genesis.toml"])
-                .expect(0)
-                .json()
-        };
+        let verify = |name: &&str| self.ok(&format!("verify {name} --genesis genesis.toml"));
         names.iter().map(verify).collect()
     }
 

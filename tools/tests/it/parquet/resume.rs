@@ -16,7 +16,7 @@ use crate::fixture;
 use crate::generated::chain::ExportedChain;
 use crate::generated::names::ALICE;
 use crate::generated::traffic::Traffic;
-use crate::run::{CommandOutput, quipu_json};
+use crate::run::{CommandOutput, quipu_json, words};
 
 const FIRST_WRITES: &str = "writes/000000000000-000000001023.parquet";
 const STATE: &str = "_quipu_state";
@@ -160,21 +160,11 @@ fn a_kill_at_any_rename_or_fsync_shows_only_whole_files_and_the_next_export_comp
                 write_tables(&tables, &blocks[..10]).unwrap();
             }
             let mut strace = Command::new("strace");
-            strace.args([
-                "-o",
-                "/dev/null",
-                "-e",
-                &format!("inject={calls}:signal=KILL:when={call}"),
-            ]);
-            strace.args([
-                env!("CARGO_BIN_EXE_quipu"),
-                "export",
-                "archive",
-                "--format",
-                "parquet",
-                "--out",
-                "tables",
-            ]);
+            strace.args(words(&format!(
+                "-o /dev/null -e inject={calls}:signal=KILL:when={call}"
+            )));
+            strace.arg(env!("CARGO_BIN_EXE_quipu"));
+            strace.args(words("export archive --format parquet --out tables"));
             let status = strace.current_dir(dir).output().unwrap().status;
             assert_eq!(status.code(), None, "{calls} {call} was not killed");
             for (path, bytes) in files(&tables) {

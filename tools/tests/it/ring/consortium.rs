@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,6 +22,14 @@ pub(super) struct Consortium {
     pub(super) network: Network,
 }
 
+impl Deref for Consortium {
+    type Target = Network;
+
+    fn deref(&self) -> &Network {
+        &self.network
+    }
+}
+
 impl Consortium {
     /// Starts one node for each organisation. Blocks can be pruned after half a minute.
     pub(super) fn found(organisations: &[&str]) -> Self {
@@ -32,13 +41,9 @@ impl Consortium {
         }
     }
 
-    pub(super) fn quipu(&self, line: &str) -> CommandOutput {
-        self.network.quipu(&words(line))
-    }
-
     /// Writes a key, and returns the transaction's status.
     pub(super) fn put(&self, key: &str) -> Value {
-        self.network.ok(&["tx", "put", key, "value"])
+        self.ok(&format!("tx put {key} value"))
     }
 
     pub(super) fn address(&self, peer: &str) -> &str {
@@ -72,8 +77,8 @@ impl Consortium {
 
     /// Starts a peer with these arguments of `quipu-node`.
     pub(super) fn spawn(&mut self, peer: &str, line: &str) {
-        let command = node_command(self.network.dir(), &words(line));
-        let process = Process::spawn(command, &self.network.path(&format!("{peer}.log")));
+        let command = node_command(self.dir(), &words(line));
+        let process = Process::spawn(command, &self.path(&format!("{peer}.log")));
         self.running.insert(peer.to_owned(), process);
     }
 
@@ -97,7 +102,7 @@ impl Consortium {
     }
 
     pub(super) fn segments_dir(&self, peer: &str) -> PathBuf {
-        self.network.path(&format!("peers/{peer}/segments"))
+        self.path(&format!("peers/{peer}/segments"))
     }
 
     /// The names of the segments on a peer's disk.
@@ -110,7 +115,7 @@ impl Consortium {
     pub(super) fn wait_for_status(&self, peer: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
         let running = BTreeSet::from_iter(self.running.keys().map(|peer| self.address(peer).to_owned()));
         wait_for_status(
-            || self.quipu(&format!("archive status {}", self.place(peer))),
+            || self.run(&format!("archive status {}", self.place(peer))),
             |status| column(&status["peers"], "address") == running && is_wanted(status),
         )
     }

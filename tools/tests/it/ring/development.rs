@@ -45,11 +45,11 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     let network = Network::up(1);
     assert!(network.run("archive status").expect(2).error().1.contains("no ring"));
     load::write_while(network.dir(), "client.key", 1, |count| count < 200);
-    let last = network.run("tx put parcel sent").expect(0).json();
+    let last = network.ok("tx put parcel sent");
     let last: u64 = text(&last["height"]).parse().unwrap();
 
     network.reserve_peer_ports(&[1, 2, 3]);
-    let up = network.run("network up --archive-peers 3 --detach").expect(0).json();
+    let up = network.ok("network up --archive-peers 3 --detach");
     let address = |peer: usize| text(&up["archive_peers"][peer - 1]["address"]);
     let segments: usize = text(&wait_for_copies(&network, 3, last)["segments"]).parse().unwrap();
     assert!(segments >= 4, "{segments}");
@@ -70,38 +70,28 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
         damage_frame(&network.path(&format!("{peer}/segments/000000000064-000000000127.qseg")));
     }
     let place = format!("ring://{}", address(3));
-    let verified = network
-        .run(&format!("verify {place} --genesis genesis.toml"))
-        .expect(0)
-        .json();
-    let audited = network
-        .run(&format!("audit {place} --genesis genesis.toml"))
-        .expect(0)
-        .json();
-    let listed = network.run(&format!("archive list {place}")).expect(0).json();
+    let verified = network.ok(&format!("verify {place} --genesis genesis.toml"));
+    let audited = network.ok(&format!("audit {place} --genesis genesis.toml"));
+    let listed = network.ok(&format!("archive list {place}"));
     assert!(text(&verified["transactions"]).parse::<u64>().unwrap() > 200);
     assert_eq!(
         [&audited["transactions"], &listed["transactions"]],
         [&verified["transactions"]; 2]
     );
-    network
-        .run(&format!("export {place} --format ndjson --out chain.ndjson"))
-        .expect(0);
+    network.ok(&format!("export {place} --format ndjson --out chain.ndjson"));
     assert!(network.read_text("chain.ndjson").lines().count() as u64 > last);
-    network
-        .run(&format!("import {place} --genesis genesis.toml --dir imported"))
-        .expect(0);
+    network.ok(&format!("import {place} --genesis genesis.toml --dir imported"));
     let suspects = column(&wait_for_copies(&network, 3, last)["suspects"], "address");
     assert_eq!(suspects, [address(1), address(2)].into());
 
     // New peers take over their share, and a leaving one hands over all that it has.
     network.reserve_peer_ports(&[4, 5]);
-    network.run("network up --archive-peers 5 --detach").expect(0);
+    network.ok("network up --archive-peers 5 --detach");
     wait_for_copies(&network, 5, last);
     wait_until("no surplus copy is left", || {
         copies(&network, &[1, 2, 3, 4, 5]) == vec![3; segments]
     });
-    network.run("network stop peer1").expect(0);
+    network.ok("network stop peer1");
     let leave = |peer: usize| {
         let (index, own) = (peer - 1, address(peer));
         let line = format!(
@@ -112,17 +102,17 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     };
     leave(1).expect(0);
     assert!(copies(&network, &[1]).is_empty());
-    network.run("network stop peer2 --kill").expect(0);
+    network.ok("network stop peer2 --kill");
     wait_for_copies(&network, 3, last);
     assert_eq!(copies(&network, &[3, 4, 5]), vec![3; segments]);
 
     // With only two others, a peer keeps its segments.
-    network.run("network stop peer3").expect(0);
+    network.ok("network stop peer3");
     assert!(leave(3).expect(1).err.contains("could not be handed over"));
     assert_eq!(copies(&network, &[3]), vec![1; segments]);
 
     network.down();
-    network.run("network up --detach").expect(0);
+    network.ok("network up --detach");
     wait_for_copies(&network, 5, last);
 }
 
@@ -138,11 +128,9 @@ fn a_peer_refuses_a_certified_segment_of_an_abandoned_chain() {
     };
     network.down();
     copy("node1", "earlier");
-    network.run("network up --detach").expect(0);
-    network.run("tx put parcel lost").expect(0);
-    network
-        .run("archive create node1 --to abandoned --segment-blocks 64")
-        .expect(0);
+    network.ok("network up --detach");
+    network.ok("tx put parcel lost");
+    network.ok("archive create node1 --to abandoned --segment-blocks 64");
     network.down();
     fs::remove_dir_all(network.path("node1")).unwrap();
     copy("earlier", "node1");
@@ -150,12 +138,12 @@ fn a_peer_refuses_a_certified_segment_of_an_abandoned_chain() {
     // The node must not write to the ring itself, or the writer would notice the fork before the peer.
     let config = network.read_text("node1/node.toml");
     network.reserve_peer_ports(&[1]);
-    let up = network.run("network up --archive-peers 1 --detach").expect(0).json();
+    let up = network.ok("network up --archive-peers 1 --detach");
     network.down();
     network.write("node1/node.toml", config);
     fs::remove_dir_all(network.path("peer1/segments")).unwrap();
-    network.run("network up --detach").expect(0);
-    network.run("tx put parcel sent").expect(0);
+    network.ok("network up --detach");
+    network.ok("tx put parcel sent");
 
     let place = format!("ring://{}", text(&up["archive_peers"][0]["address"]));
     let (_, message) = network

@@ -16,7 +16,7 @@ const ORGANISATIONS: [&str; 4] = ["acme", "bank", "cusco", "delta"];
 /// Restarts every node so that it archives to `place` and prunes all that it may. Returns their operations addresses.
 fn archive_and_prune(consortium: &mut Consortium, place: &str) -> [String; 4] {
     ORGANISATIONS.map(|node| {
-        let (path, operations) = (consortium.network.path(&format!("{node}/node.toml")), free_address());
+        let (path, operations) = (consortium.path(&format!("{node}/node.toml")), free_address());
         let config = fs::read_to_string(&path).unwrap();
         let listen = config.lines().find(|line| line.starts_with("listen")).unwrap();
         // A read must outlast the time-outs on killed peers. One that gives up earlier counts as failed, and the
@@ -96,12 +96,8 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     }
     for (index, status) in old.iter().enumerate() {
         let (id, file) = (text(&status["id"]), format!("{index}.receipt"));
-        consortium
-            .quipu(&format!("receipt get {id} --out {file} --timeout 60s"))
-            .expect(0);
-        consortium
-            .quipu(&format!("receipt verify {file} --genesis genesis.toml"))
-            .expect(0);
+        consortium.ok(&format!("receipt get {id} --out {file} --timeout 60s"));
+        consortium.ok(&format!("receipt verify {file} --genesis genesis.toml"));
     }
     let fetched = nodes
         .iter()
@@ -110,7 +106,7 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     assert!(fetched >= old.len() as u64, "{fetched}");
     let place = consortium.place("delta-0");
     let audited = consortium
-        .quipu(&format!("audit {place} --genesis genesis.toml"))
+        .run(&format!("audit {place} --genesis genesis.toml"))
         .expect(0);
     assert!(number(&audited.json()["transactions"]) > old.len() as u64);
 

@@ -29,15 +29,15 @@ fn client(consortium: &Consortium, key: &str) -> Ring {
 
 /// For a client of the ring with this key file. It keeps the membership of the genesis.
 fn client_settings(consortium: &Consortium, key: &str) -> RingSettings {
-    let genesis = consortium.network.genesis("");
-    let key = consortium.network.secret_key(key);
+    let genesis = consortium.genesis("");
+    let key = consortium.secret_key(key);
     let ledger = RemoteLedger::new(KnownNetwork::new(genesis.block()), genesis.block(), &key);
     RingSettings {
         network: genesis.network_id(),
         peers: vec![consortium.address("acme-0").to_owned()],
         key,
         ledger: Arc::new(ledger.unwrap()),
-        scratch: consortium.network.dir().to_owned(),
+        scratch: consortium.dir().to_owned(),
         on_damage: Box::new(|_| {}),
     }
 }
@@ -48,16 +48,14 @@ fn with_archived_chain() -> Consortium {
     for number in 0..7 {
         consortium.put(&format!("key{number}"));
     }
-    consortium
-        .quipu("archive create acme --to archive --segment-blocks 4")
-        .expect(0);
+    consortium.ok("archive create acme --to archive --segment-blocks 4");
     consortium
 }
 
 #[test]
 fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
     let mut consortium = with_archived_chain();
-    let archive = consortium.network.path("archive");
+    let archive = consortium.path("archive");
     let sound = |name: &str| fs::read(archive.join(name)).unwrap();
     let (first, second) = ("000000000000-000000000003.qseg", SECOND.to_string());
     let limit = sound(first).len() + sound(&second).len();
@@ -88,7 +86,7 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
     store(&second, sound(&second)).unwrap();
     assert_eq!(Vec::from_iter(consortium.files("acme-0")), [first, &second]);
 
-    let refused = consortium.quipu(&format!("archive create archive --to {}", consortium.place("acme-0")));
+    let refused = consortium.run(&format!("archive create archive --to {}", consortium.place("acme-0")));
     let (code, message) = refused.expect(1).error();
     assert_eq!(code, "archive_unavailable");
     assert!(
@@ -106,14 +104,14 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
         consortium.metric("acme-0", "quipu_ring_under_replicated_segments") == 2
     });
 
-    let node = consortium.network.genesis("").membership().nodes[0].address.clone();
+    let node = consortium.genesis("").membership().nodes[0].address.clone();
     let (_, message) = consortium
-        .quipu(&format!("archive status ring://{node}"))
+        .run(&format!("archive status ring://{node}"))
         .expect(1)
         .error();
     assert!(message.contains("perhaps a node"), "{message}");
     let (_, message) = consortium
-        .quipu(&format!("archive create archive --to {node}"))
+        .run(&format!("archive create archive --to {node}"))
         .expect(2)
         .error();
     assert!(message.contains("looks like an address"), "{message}");
@@ -147,9 +145,7 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
     assert!(error.contains("block 7") && error.contains("signature"), "{error}");
     assert_eq!(Vec::from_iter(consortium.files("acme-0")), [first]);
     assert_eq!(
-        fs::read_dir(consortium.network.path("peers/acme-0/incoming"))
-            .unwrap()
-            .count(),
+        fs::read_dir(consortium.path("peers/acme-0/incoming")).unwrap().count(),
         0
     );
 }
@@ -176,7 +172,7 @@ fn one_organisations_claim_counts_only_if_it_is_readable_and_committed() {
     let mut consortium = with_archived_chain();
     let (first, second) = ("000000000000-000000000003.qseg", SECOND.to_string());
     for (peer, file) in [("acme-0", first), ("bank-0", first), ("bank-0", &second)] {
-        let (dir, archive) = (consortium.segments_dir(peer), consortium.network.path("archive"));
+        let (dir, archive) = (consortium.segments_dir(peer), consortium.path("archive"));
         fs::create_dir_all(&dir).unwrap();
         fs::copy(archive.join(file), dir.join(file)).unwrap();
     }
@@ -199,13 +195,11 @@ fn one_organisations_claim_counts_only_if_it_is_readable_and_committed() {
 #[test]
 fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
     let mut consortium = with_archived_chain();
-    let archive = consortium.network.path("archive");
+    let archive = consortium.path("archive");
     consortium.start("acme-0", ROOMY);
     consortium.wait_for_status("acme-0", |_| true);
     let place = consortium.place("acme-0");
-    consortium
-        .quipu(&format!("archive create archive --to {place}"))
-        .expect(0);
+    consortium.ok(&format!("archive create archive --to {place}"));
 
     // The peers of one organisation have forgeries, and two that agree outnumber the only sound copy.
     for (peer, forge) in [
@@ -223,9 +217,7 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
         .into();
     let status = consortium.wait_for_status("acme-0", |status| column(&status["suspects"], "address") == forgers);
     assert!(column(&status["under_replicated"], "file").contains(&SECOND.to_string()));
-    consortium
-        .quipu(&format!("verify {place} --genesis genesis.toml"))
-        .expect(0);
+    consortium.ok(&format!("verify {place} --genesis genesis.toml"));
     assert_eq!(
         fs::read(consortium.segments_dir("acme-0").join(SECOND.to_string())).unwrap(),
         fs::read(archive.join(SECOND.to_string())).unwrap()
@@ -260,13 +252,13 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
         ),
         (consortium.command_line("bank-1", &join), "is in use by another process"),
     ] {
-        let refused = consortium.network.daemon(&Vec::from_iter(line.split(' '))).expect(1);
+        let refused = consortium.daemon(&line).expect(1);
         assert!(refused.err.contains(message), "{}", refused.err);
     }
 
     let revoked = client(&consortium, "clerk-bank.key");
     revoked.list("").unwrap();
-    consortium.network.change(&["member", "revoke", "clerk-bank"]);
+    consortium.change("member revoke clerk-bank");
     wait_until("the ring refuses the key", || {
         revoked
             .list("")
@@ -288,7 +280,7 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
     consortium.start("bank-0", ROOMY);
     consortium.running["bank-0"].wait_for_log("refuses this key");
     let verified = consortium
-        .quipu(&format!("verify {place} --genesis genesis.toml"))
+        .run(&format!("verify {place} --genesis genesis.toml"))
         .expect(0);
     assert_eq!(verified.json()["transactions"], "7");
     assert_eq!(consortium.metric("acme-0", "quipu_ring_successors"), 0);

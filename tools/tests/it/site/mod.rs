@@ -110,22 +110,28 @@ impl Site {
     }
 
     /// Runs `quipu` for this network, in JSON. `line` is split at spaces.
-    pub(crate) fn quipu(&self, line: &str) -> CommandOutput {
+    pub(crate) fn run(&self, line: &str) -> CommandOutput {
         let mut command = command(self.dir(), &line.split(' ').collect::<Vec<_>>());
         command.env("QUIPU_NETWORK", self.dir()).env("QUIPU_OUTPUT", "json");
         said(command.envs(self.variables.clone()))
     }
 
+    /// Runs a command that must succeed, and returns its output.
+    #[track_caller]
+    pub(crate) fn ok(&self, line: &str) -> Value {
+        self.run(line).expect(0).json()
+    }
+
     /// Writes a key, and expects that to be applied.
     #[track_caller]
     pub(crate) fn put(&self, key: &str) {
-        let said = self.quipu(&format!("tx put {key} value --timeout 60s"));
+        let said = self.run(&format!("tx put {key} value --timeout 60s"));
         assert_eq!(said.expect(0).json()["status"], "applied");
     }
 
     /// What `quipu network status` says of each node.
     pub(crate) fn status(&self) -> Vec<Value> {
-        let status = self.quipu("network status").json();
+        let status = self.run("network status").json();
         status["nodes"].as_array().unwrap().clone()
     }
 

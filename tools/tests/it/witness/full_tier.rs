@@ -11,7 +11,7 @@ use crate::run::daemon::{self, daemon};
 fn each_shard_has_its_own_witnesses() {
     let net = &Network::none();
     net.ok("network up --detach --shards 2 --nodes 1 --witnesses 1");
-    net.run("shard add --timeout 120s").expect(0);
+    net.ok("shard add --timeout 120s");
     let id = put(net);
     let mut exits = [1, 2, 3].map(|shard| {
         let policy = format!("--witnesses shard{shard}/witnesses.toml");
@@ -81,7 +81,7 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
         &["acme"],
         &["--max-lifetime", "10s", "--namespace", "default=role:writer"],
     );
-    founded.ok(&["member", "list"]);
+    founded.ok("member list");
     founded.stop("acme");
     let net = &Network::none();
     for name in ["acme", "acme.key", "genesis.toml"] {
@@ -169,7 +169,7 @@ fn a_network_without_certificates_cannot_have_witnesses() {
         &format!("witness feed {POLICY}"),
         "network up --dir . --detach --witnesses 1",
     ] {
-        assert!(net.quipu(&words(line)).expect(2).error().1.contains("certificates"));
+        assert!(net.run(line).expect(2).error().1.contains("certificates"));
     }
     assert!(!net.path("witness1").exists());
 }
