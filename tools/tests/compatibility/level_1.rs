@@ -134,8 +134,7 @@ fn refuses_mismatched_parts(fixture: &Fixture) {
     ] {
         let parts = parts.map(|name| std::fs::read(fixture.path(&format!("{name}.proof"))).unwrap());
         std::fs::write(fixture.path("mixed.proof"), [vec![130], parts.concat()].concat()).unwrap();
-        let refused = verify_with_python(fixture, "proof", "mixed.proof").expect(3);
-        assert!(refused.err.contains(problem), "{}", refused.err);
+        verify_with_python(fixture, "proof", "mixed.proof").complains(3, problem);
         fixture.run("proof verify mixed.proof --genesis genesis.toml").expect(3);
     }
 }

@@ -8,7 +8,7 @@ use crate::cluster::{stop_all, wait_until_certified};
 use crate::fixture::Fixture;
 use crate::run::daemon::{self, node_command};
 use crate::run::network::listed;
-use crate::run::{number, text, words};
+use crate::run::{assert_has, number, text, words};
 
 const LEDGERS: [&str; 4] = ["east", "west", "net/shard1", "net/shard2"];
 
@@ -60,12 +60,7 @@ fn intent_files_receipts_and_shard_proofs_verify(fixture: &Fixture) {
         (&shown["id"], &shown["missing_signatures"]),
         (&receipt["intent"]["id"], &json!([]))
     );
-    assert!(
-        fixture
-            .ok("proof verify key.proof --genesis net")
-            .to_string()
-            .contains("again")
-    );
+    assert_has(&fixture.ok("proof verify key.proof --genesis net").to_string(), "again");
 }
 
 /// One test covers all of it, because the ledgers and peers of a fixture have fixed addresses.

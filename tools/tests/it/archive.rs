@@ -353,8 +353,7 @@ fn a_pruned_node_continues_an_archive_but_cannot_start_one() {
     drop(store);
 
     let check = |place: &str| {
-        let refused = network.run("archive create node1 --to new").expect(1);
-        assert_eq!(refused.error().0, "not_whole");
+        network.run("archive create node1 --to new").fails(1, "not_whole");
         assert!(!network.path("new").exists());
         create(&network, "node1", place);
         verify(&network, &format!("{place} --expect {}", block_of(&last))).expect(0);
@@ -442,6 +441,5 @@ fn an_archive_in_s3_survives_a_killed_writer() {
     }
     assert!(!network.path("refused").exists());
     server.pause();
-    let silent = s3(&format!("{verify} --s3-timeout 100ms --s3-retries 1")).expect(1);
-    assert_eq!(silent.error().0, "archive_unavailable");
+    s3(&format!("{verify} --s3-timeout 100ms --s3-retries 1")).fails(1, "archive_unavailable");
 }

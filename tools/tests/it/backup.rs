@@ -65,18 +65,12 @@ fn a_backup_under_load_is_sound_and_becomes_a_node_with_a_new_identity() {
     assert_eq!(names(network.path("elsewhere")), ["spare"]);
     let report = network.ok("verify elsewhere/spare --genesis genesis.toml");
     assert_eq!(report["tip"], backups[0]["tip"]);
-    assert_eq!(
-        network
-            .restore(&text(&backups[0]["backup"]), "elsewhere/spare")
-            .expect(1)
-            .error()
-            .0,
-        "exists"
-    );
+    network
+        .restore(&text(&backups[0]["backup"]), "elsewhere/spare")
+        .fails(1, "exists");
 
     // The others refuse its key until it has taken the place of the old one.
-    let refused = network.run("get k --key elsewhere/spare/node.key").expect(6);
-    assert_eq!(refused.error().0, "stranger");
+    network.run("get k --key elsewhere/spare/node.key").fails(6, "stranger");
     let _spare = daemon::start(network.dir(), "elsewhere/spare");
     let name = text(&spare["name"]);
     network.ok(&format!("node replace {name} elsewhere/spare/node.pub.toml"));

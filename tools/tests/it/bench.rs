@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::generated::names::with_label;
 use crate::run::Rows as _;
 use crate::run::network::{Network, signal};
-use crate::run::{CommandOutput, text, words};
+use crate::run::{CommandOutput, assert_has, text, words};
 
 impl Network {
     fn bench(&self, options: &str) -> Value {
@@ -186,10 +186,7 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
         assert_eq!(first["payments"][field], true, "{field}: {first}");
     }
     let page = network.read_text("report.html");
-    assert!(
-        page.contains("150 zipf accounts, and one hot account in 50 %"),
-        "{page}"
-    );
+    assert_has(&page, "150 zipf accounts, and one hot account in 50 %");
 
     let use_last_id = |asset: &str| (format!("{asset}/00000039"), AssetAction::Open(account("other")));
     let options = format!("{outsider} --rate 200 --hot 100");
@@ -207,12 +204,9 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
         let amount = Amount::new(1).unwrap();
         ("other".to_owned(), AssetAction::Transfer(Payment { from, to, amount }))
     };
-    let failed = network.pay_with_interference("--keys uniform", move_money).expect(3);
-    assert!(
-        failed.err.contains("but the acknowledged payments leave"),
-        "{}",
-        failed.err
-    );
+    network
+        .pay_with_interference("--keys uniform", move_money)
+        .complains(3, "but the acknowledged payments leave");
 }
 
 #[test]
@@ -368,12 +362,9 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
     assert_eq!(senders[..3], senders[3..]);
     assert_eq!(std::collections::BTreeSet::from_iter(&senders).len(), 3, "{senders:?}");
 
-    let repeated = network.run("bench --senders 3 --key bench-senders/3.key").expect(2);
-    assert!(
-        repeated.err.contains("an earlier sender has the same key"),
-        "{}",
-        repeated.err
-    );
+    network
+        .run("bench --senders 3 --key bench-senders/3.key")
+        .complains(2, "an earlier sender has the same key");
 
     if runs == 2 {
         // Only a chain with a policy refuses to give a revoked member's name out again.

@@ -44,8 +44,7 @@ fn three_organisations_make_a_network() {
         assert_eq!(said.json()["findings"].as_array().unwrap().len(), left);
         assert_eq!(said.error().0, "incomplete");
         let key = format!("{name}/clerk.key");
-        let wrong = quipu_json(dir.path(), &["genesis", "sign", "genesis.toml", "--key", &key]).expect(1);
-        assert_eq!(wrong.error().0, "not_signed");
+        quipu_json(dir.path(), &["genesis", "sign", "genesis.toml", "--key", &key]).fails(1, "not_signed");
         let key = format!("{name}/admin.key");
         let signed = quipu_json(dir.path(), &["genesis", "sign", "genesis.toml", "--key", &key])
             .expect(0)
@@ -123,6 +122,5 @@ fn a_genesis_that_does_not_fit_is_not_written() {
         assert!(said.err.contains(told), "{namespace}: {}", said.err);
         assert!(!dir.path().join("genesis.toml").exists());
     }
-    let unreachable = quipu_json(dir.path(), &["get", "k", "--network", &file, "--key", "acme/clerk.key"]).expect(1);
-    assert_eq!(unreachable.error().0, "genesis");
+    quipu_json(dir.path(), &["get", "k", "--network", &file, "--key", "acme/clerk.key"]).fails(1, "genesis");
 }

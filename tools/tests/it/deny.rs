@@ -22,8 +22,7 @@ fn three_of_four_nodes_deny_the_leader_by_a_reload_and_remove_it() {
         site.reload(name, logged);
     };
     deny(&site, &denied, &[site.key(&denied)], "own key");
-    let check = daemon(site.dir(), &["config", "check", "--dir", &denied]).expect(1);
-    assert!(check.err.contains("own key"), "{}", check.err);
+    daemon(site.dir(), &["config", "check", "--dir", &denied]).complains(1, "own key");
     for name in &honest {
         deny(
             &site,

@@ -15,8 +15,7 @@ fn a_chain_is_exported_verified_and_imported() {
     network.ok("tx put colour red");
     network.run("tx put --if-absent colour blue").expect(6);
     network.ok("tx put --hex ff00 00ff --wait certified");
-    let busy = network.run("export node1 --out chain").expect(1);
-    assert_eq!(busy.error().0, "in_use");
+    network.run("export node1 --out chain").fails(1, "in_use");
     network.down();
 
     an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing(&network);
@@ -57,11 +56,9 @@ fn an_export_goes_into_a_file_or_a_pipe_and_replaces_nothing(network: &Network) 
     drop(gone.stdout.take());
     assert_eq!(gone.wait().unwrap().code(), Some(0));
 
-    let again = network.run("export node2 --out chain").expect(1);
-    assert_eq!(again.error().0, "exists");
+    network.run("export node2 --out chain").fails(1, "exists");
     assert_eq!(network.read("chain"), bytes);
-    let nothing = network.run("export genesis.toml --out other").expect(1);
-    assert_eq!(nothing.error().0, "no_store");
+    network.run("export genesis.toml --out other").fails(1, "no_store");
     assert!(
         names(network.dir())
             .iter()
@@ -143,8 +140,7 @@ fn an_imported_chain_becomes_a_node_of_the_network(network: &Network) {
     let import = ["import", "chain", "--genesis", "genesis.toml", "--dir", "imported"];
     let made = network.quipu(&import).expect(0).json();
     assert_eq!((&made["dir"], &made["ok"]), (&json!("imported"), &json!(true)));
-    let again = network.quipu(&import).expect(1);
-    assert_eq!(again.error().0, "exists");
+    network.quipu(&import).fails(1, "exists");
     assert_eq!(
         network.ok("backup verify imported --genesis genesis.toml")["tip"],
         made["tip"]

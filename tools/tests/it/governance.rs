@@ -18,7 +18,7 @@ use crate::generated::names::put_bytes;
 use crate::organisations::Network as Consortium;
 use crate::run::network::Network;
 use crate::run::web::python_is_there;
-use crate::run::{CommandOutput, quipu_json, text, words};
+use crate::run::{quipu_json, text, words};
 
 /// One field of every object in a list.
 fn column(list: &Value, field: &str) -> Value {
@@ -28,12 +28,6 @@ fn column(list: &Value, field: &str) -> Value {
 #[track_caller]
 fn assert_warns(output: &Value, part: &str) {
     assert!(output["warnings"].to_string().contains(part), "{output}");
-}
-
-#[track_caller]
-fn assert_refused(said: CommandOutput, exit: i32, part: &str) {
-    let said = said.expect(exit);
-    assert!(said.err.contains(part), "{}", said.err);
 }
 
 impl Consortium {
@@ -143,7 +137,9 @@ fn admit_dune(network: &mut Consortium) {
     }
     // The new threshold applies, and the new organisation counts towards it.
     network.approve_apart("node promote dune", &["acme", "bank"]);
-    assert_refused(network.run("request send request"), 6, "2 approvals, 3 are needed");
+    network
+        .run("request send request")
+        .complains(6, "2 approvals, 3 are needed");
     network.ok("request sign request --administrator dune.key");
     network.ok("request send request");
 }
@@ -154,7 +150,7 @@ fn share_a_namespace(network: &Consortium) {
     let put = |member: &str| network.run(&format!("tx put deal {member} --namespace trade --key {member}.key"));
     put("clerk-city").expect(0);
     put("clerk-dune").expect(0);
-    assert_refused(put("clerk-acme"), 6, "may not write");
+    put("clerk-acme").complains(6, "may not write");
     let read = network.ok("get deal --namespace trade");
     assert_eq!(read["value"], "clerk-dune");
 }
@@ -187,7 +183,7 @@ fn remove_city(network: &Consortium) {
         json!([["everyone"], ["organisation:dune"]])
     );
     let remove = "organisation remove dune --administrator acme.key";
-    assert_refused(network.run(remove), 1, "approvals = 3 could never be met");
+    network.run(remove).complains(1, "approvals = 3 could never be met");
 }
 
 fn expect_removed_keys_refused(network: &Consortium) {
@@ -219,7 +215,7 @@ fn expect_removed_keys_refused(network: &Consortium) {
         file.replace(&network.path("request"), &[]).unwrap();
         let shown = network.ok("request show request");
         assert_warns(&shown, &format!("the approval of '{name}' is not valid"));
-        assert_refused(network.run("request send request"), 6, refusal);
+        network.run("request send request").complains(6, refusal);
     }
 }
 
@@ -279,7 +275,7 @@ fn expect_mistakes_refused(network: &Network) {
         ("member set-roles client Writer", 2, "is not a name"),
         ("member set-roles client ,", 2, "use --none"),
     ] {
-        assert_refused(network.run(command), exit, part);
+        network.run(command).complains(exit, part);
     }
     assert!(!network.path("file").exists());
     assert_eq!(network.ok("parameter list")["height"], "0");
@@ -291,7 +287,7 @@ fn add_members_from_a_file(network: &Network) {
     network.write("staff/bob.pub", bob);
     let rows = format!("\u{feff}Name;Key;Roles\r\nann;{ann};writer, buyer\r\nbob;bob.pub;\r\n;;\r\n");
     network.write("staff/all.csv", format!("{rows}eve;{ann};\r\n"));
-    assert_refused(network.run("member add --file staff/all.csv"), 2, "line 5");
+    network.run("member add --file staff/all.csv").complains(2, "line 5");
     network.write("staff/all.csv", rows);
     let added = network.ok("member add --file staff/all.csv --role guest");
     assert_eq!(added["changes"].as_array().unwrap().len(), 2, "{added}");
@@ -333,7 +329,9 @@ fn remove_a_namespace_and_add_it_again(network: &Network) {
 fn hand_over_to_an_organisation_without_a_node(network: &Network) {
     network.ok("genesis organisation other --administrator other.key --out other.toml");
     assert_warns(&network.ok("organisation add other.toml"), "only 1 of 2");
-    assert_refused(network.run("organisation remove development"), 1, "no voter left");
+    network
+        .run("organisation remove development")
+        .complains(1, "no voter left");
     let revoked = network.ok("member revoke bob --key bob.key");
     assert!(revoked["height"].is_string(), "an approver's key reads the outcome");
     network.generate_key("other-2");
@@ -342,12 +340,16 @@ fn hand_over_to_an_organisation_without_a_node(network: &Network) {
     network.ok("parameter set approvals 2 --administrator other-2.key");
     let expected = json!({"approvals": "2", "max_lifetime_ms": "60000", "certificates": true, "state_proofs": true});
     assert_eq!(network.ok("parameter list")["parameters"], expected);
-    assert_refused(network.run("tx put k v --expires-in 5min"), 6, "expiry_too_far");
+    network
+        .run("tx put k v --expires-in 5min")
+        .complains(6, "expiry_too_far");
     // The default expiry follows the new maximum, not the one in the genesis.
     network.ok("tx put k v");
     assert_eq!(network.ok("bench --transactions 5 --clients 1")["committed"], "5");
-    assert_refused(network.run("organisation remove other"), 1, "could never be met");
+    network
+        .run("organisation remove other")
+        .complains(1, "could never be met");
     let remove = "organisation remove other --approvals 1 --administrator other-2.key";
-    assert_refused(network.run(remove), 6, "--sign FILE");
+    network.run(remove).complains(6, "--sign FILE");
     network.ok(&format!("{remove} --administrator administrator.key"));
 }

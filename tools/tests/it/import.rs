@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use serde_json::json;
 
 use crate::run::network::Network;
-use crate::run::{CommandOutput, quipu, quipu_json, text, words};
+use crate::run::{CommandOutput, assert_has, quipu, quipu_json, text, words};
 
 /// Runs `command` with `input` in a pipe as its standard input.
 fn piped(mut command: Command, input: &str) -> CommandOutput {
@@ -57,11 +57,7 @@ fn a_dry_run_needs_no_network_and_writes_nothing() {
         "{}",
         plain.out
     );
-    assert!(
-        plain.err.contains("warning: 8 records, 7 distinct keys"),
-        "{}",
-        plain.err
-    );
+    assert_has(&plain.err, "warning: 8 records, 7 distinct keys");
     assert!(!dir.path().join("signed").exists());
 }
 
@@ -100,10 +96,9 @@ fn standard_input_is_checked_whole_then_sent_and_can_be_resumed() {
 fn a_missing_key_file_is_asked_for_by_the_option_that_import_has() {
     let dir = tempfile::tempdir().unwrap();
     let genesis = concat!(env!("CARGO_MANIFEST_DIR"), "/../genesis/tests/golden/genesis.golden");
-    let refused = quipu(
+    quipu(
         dir.path(),
         &["tx", "import", "rows.csv", "--key", "id", "--network", genesis],
     )
-    .expect(2);
-    assert!(refused.err.contains("with --identity or QUIPU_KEY"), "{}", refused.err);
+    .complains(2, "with --identity or QUIPU_KEY");
 }

@@ -314,8 +314,7 @@ fn expect_false_shard_proofs_refused(networks: &Networks, key: &str, owner: &str
         networks.verify_py(ledger, "proof combined.proof")
     };
     let expect_refused = |ledger, ownership, keys, reason: &str| {
-        let refused = check(ledger, ownership, keys).expect(3);
-        assert!(refused.err.contains(reason), "{}", refused.err);
+        check(ledger, ownership, keys).complains(3, reason);
     };
     let default = Namespace::new("default").unwrap();
     let record = system_key(&ShardRecord::key(&default));

@@ -162,8 +162,7 @@ fn exit_codes(network: &Network) {
     assert_eq!(text(&unknown_id.json()["status"]), "not_found");
     let denied = network.run("tx put k v --namespace elsewhere").expect(6);
     assert_eq!(denied.error().0, "not_permitted");
-    let late = network.run("tx put k v --expires-in 24h").expect(6);
-    assert_eq!(late.error().0, "expiry_too_far");
+    network.run("tx put k v --expires-in 24h").fails(6, "expiry_too_far");
     network.ok("key generate stranger.key");
     let stranger = network.run("get colour --key stranger.key --timeout 5s").expect(6);
     assert_eq!(stranger.error().0, "stranger");
@@ -193,10 +192,7 @@ fn exit_codes(network: &Network) {
 
 /// No node runs: a transaction may be applied later, and its sender can find out.
 fn unavailable(network: &Network) {
-    assert_eq!(
-        network.run("get colour --timeout 500ms").expect(5).error().0,
-        "unreachable"
-    );
+    network.run("get colour --timeout 500ms").fails(5, "unreachable");
     network
         .run("tx put later yes --timeout 500ms --save later.txs")
         .expect(5);

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::run::Rows as _;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, said, text};
+use crate::run::{CommandOutput, assert_has, said, text};
 
 /// Runs a command whose arguments are separated by spaces.
 #[track_caller]
@@ -12,16 +12,10 @@ fn run(network: &Network, code: i32, line: &str) -> CommandOutput {
     network.run(line).expect(code)
 }
 
-/// The error object of a failed command.
-#[track_caller]
-pub(crate) fn error_of(output: &CommandOutput) -> Value {
-    serde_json::from_str::<Value>(output.err.lines().last().unwrap()).unwrap()["error"].take()
-}
-
 /// Runs a command that must exit with code 6 because of `detail`, and returns its error.
 #[track_caller]
 fn refused(network: &Network, detail: &str, line: &str) -> Value {
-    let error = error_of(&run(network, 6, line));
+    let error = run(network, 6, line).error_object();
     assert_eq!(error["detail"], detail, "{error}");
     error
 }
@@ -90,9 +84,9 @@ fn refuse_before_the_upgrade(network: &Network) {
     network.ok(&format!("{} --expires-in 1ms --sign expired", add("deeds")));
     refused(network, "request_expired", "request send expired");
     let no_member = run(network, 6, &format!("{} --key administrator.key", add("deeds")));
-    assert_mentions(&error_of(&no_member)["hint"], "any member");
+    assert_mentions(&no_member.error_object()["hint"], "any member");
     let system = run(network, 1, "namespace add quipu.system --writers everyone");
-    assert_mentions(&error_of(&system), "never be upgraded");
+    assert_mentions(&system.error_object(), "never be upgraded");
     assert_eq!(level(network), "0");
 }
 
@@ -103,10 +97,7 @@ fn add_namespaces(network: &Network) {
     assert_mentions(&added["warnings"], "cannot be rolled back");
     assert_eq!(network.ok(deeds)["already"], true);
     let status = said(&mut network.plain(&["network", "status"])).expect(0).out;
-    assert!(
-        status.contains("protocol level 1; highest level of each node: node1 5"),
-        "{status}"
-    );
+    assert_has(&status, "protocol level 1; highest level of each node: node1 5");
 
     let notary = network.ok("namespace add notary --policy write-once --writers everyone");
     assert_eq!(notary["changes"].rows().len(), 2, "{notary}");
@@ -153,7 +144,7 @@ fn own_and_hand_over(network: &Network) {
         (&theft.json()["reason"], &theft.json()["detail"]),
         (&json!("not_permitted"), &json!("not_owner"))
     );
-    assert_mentions(&error_of(&theft)["message"], "not the owner (put 'plot' in deeds)");
+    assert_mentions(&theft.error_object()["message"], "not the owner (put 'plot' in deeds)");
     refused(network, "not_owner", "tx submit theft");
     refused(network, "not_owner", &by("bob", "tx delete plot"));
     refused(network, "not_owner", &by("bob", "owner transfer plot --to bob"));
@@ -184,7 +175,7 @@ fn own_and_hand_over(network: &Network) {
     run(network, 2, &by("alice", "tx put gift 1 --owner bob"));
     run(network, 2, "tx put k v --owner client");
     let unmet = run(network, 6, &by("alice", "tx put gift 1 --if-present"));
-    assert_mentions(&error_of(&unmet)["message"], "operation 0 as given");
+    assert_mentions(&unmet.error_object()["message"], "operation 0 as given");
     run(network, 4, "owner show gift --namespace deeds");
 }
 
@@ -231,7 +222,7 @@ fn import_into_owned(network: &Network) {
     let import = "tx import large.ndjson --key id --value value";
     network.ok(import);
     assert_mentions(
-        &error_of(&run(network, 2, &format!("{import} --namespace deeds"))),
+        &run(network, 2, &format!("{import} --namespace deeds")).error_object(),
         "line 2",
     );
     run(network, 4, "get small --namespace deeds");
@@ -246,7 +237,7 @@ fn write_once(network: &Network) {
             "tx import hashes.csv --key id --value value --namespace notary",
         )
     };
-    assert_eq!(error_of(&import(6, "a,1\nb,2\na,3\n"))["detail"], "already_written");
+    assert_eq!(import(6, "a,1\nb,2\na,3\n").error_object()["detail"], "already_written");
     run(network, 4, "get a --namespace notary");
     let counts = |output: CommandOutput| ["applied", "already", "failed"].map(|name| text(&output.json()[name]));
     assert_eq!(counts(import(0, "a,1\nb,2\na,1\n")), ["2", "1", "0"]);

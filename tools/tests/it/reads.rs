@@ -131,15 +131,9 @@ fn a_printed_continuation_works_for_every_key_and_keeps_the_height() {
     ] {
         assert_eq!(follow(&network, command, || ()), ["2", "3"], "{command}");
     }
-    let bounded = in_shell(&network, "scan --after '#' --end hex:ff --proof").expect(0);
-    assert!(
-        bounded.err.contains("at or after --end are not listed"),
-        "{}",
-        bounded.err
-    );
+    in_shell(&network, "scan --after '#' --end hex:ff --proof").complains(0, "at or after --end are not listed");
     for (options, message) in [("--reverse", "ascending order"), ("--end k --out p", "would reveal")] {
-        let refused = in_shell(&network, &format!("scan --proof {options}")).expect(2);
-        assert!(refused.err.contains(message), "{}", refused.err);
+        in_shell(&network, &format!("scan --proof {options}")).complains(2, message);
     }
 
     put(&network, b"it's", "second");
@@ -293,12 +287,7 @@ fn a_missing_namespace_is_named_and_a_removed_one_stays_readable(network: &Netwo
     run("namespace remove old").expect(0);
     assert_eq!(run("scan --namespace old").expect(0).out, "k\tv\n");
     assert_eq!(run("scan other --namespace old").expect(0).out, "");
-    assert!(
-        run("get other --namespace old")
-            .expect(4)
-            .err
-            .contains("no key 'other'")
-    );
+    run("get other --namespace old").complains(4, "no key 'other'");
     let page = get(node, "/v1/state/old", 200);
     assert_eq!(
         (values(&page).concat(), &page["namespace_exists"]),

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::lie;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, quipu, quipu_json, text};
+use crate::run::{CommandOutput, assert_has, quipu, quipu_json, text};
 
 /// Three nodes in a folder, and a reader in another one who has only what was handed over.
 struct Parties {
@@ -164,10 +164,7 @@ fn evidence_names_a_liar_to_a_reader_who_has_only_the_genesis() {
     );
     let words = ["evidence", "verify", "lied", "--genesis", "genesis.toml"];
     let shown = quipu(parties.reader.path(), &words).expect(0).out;
-    assert!(
-        shown.contains("node2 of development has signed commit statements in term 3"),
-        "{shown}"
-    );
+    assert_has(&shown, "node2 of development has signed commit statements in term 3");
     let found = verify("contradiction-7").expect(0).json();
     assert_eq!(
         (&found["differs"], &found["signers"][0]["node"], &found["guilty"]),

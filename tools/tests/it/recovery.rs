@@ -50,8 +50,7 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     network.ok("tx put first value --wait certified");
 
     // While a quorum is there, nothing can be recovered: not on a running node, and not on a stopped one.
-    let refused = network.daemon("recover --dir city").expect(1);
-    assert!(refused.err.contains("in use"), "{}", refused.err);
+    network.daemon("recover --dir city").complains(1, "in use");
     network.stop("city");
     let refused = network.daemon("recover --dir city").expect(1);
     assert!(refused.err.contains("3 of 3 voters are available"), "{}", refused.err);
@@ -74,21 +73,14 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     println!("{stand}");
     assert!(stand.contains("acme\tdoes not respond") && stand.contains("bank\tdoes not respond"));
     let go_on = "recover --dir city --signed go-on";
-    let refused = network.daemon(go_on).expect(1);
-    assert!(refused.err.contains("0 approvals, 2 are needed"), "{}", refused.err);
+    network.daemon(go_on).complains(1, "0 approvals, 2 are needed");
     network.ok("request sign go-on --administrator acme.key");
-    let refused = network.daemon(go_on).expect(1);
-    assert!(refused.err.contains("1 approvals, 2 are needed"), "{}", refused.err);
+    network.daemon(go_on).complains(1, "1 approvals, 2 are needed");
     let signed = network.ok("request sign go-on --administrator city.key");
     assert_eq!(signed["approvals"], json!(["acme", "city"]));
     println!("{}", signed["changes"]);
     println!("{}", network.daemon(go_on).expect(0).out);
-    let refused = network.daemon(go_on).expect(1);
-    assert!(
-        refused.err.contains("the quorum is not lost: 1 of 1"),
-        "{}",
-        refused.err
-    );
+    network.daemon(go_on).complains(1, "the quorum is not lost: 1 of 1");
 
     network.start("city");
     let after = network.ok("tx put after value --wait certified");
@@ -147,14 +139,9 @@ fn another_node_that_is_left_follows_the_survivor() {
     names[..3].iter().for_each(|name| network.destroy(name));
     // It still runs, with its old membership, when the survivor comes back.
     network.stop("dune");
-    let refused = network
+    network
         .daemon("recover --dir dune --request go-on --keep unknown")
-        .expect(1);
-    assert!(
-        refused.err.contains("the other nodes are acme, bank, city, east"),
-        "{}",
-        refused.err
-    );
+        .complains(1, "the other nodes are acme, bank, city, east");
     let stand = network
         .daemon("recover --dir dune --request go-on --keep east")
         .expect(0)

@@ -72,10 +72,9 @@ mod full_tier {
         prune_below(&network, height.parse().unwrap());
         enforces(&|line| network.run(line));
         assert_eq!(network.run_text("rules show").out, PARENT_RULE);
-        assert_has(
-            &network.run(&format!("rules explain {id} --timeout 3s")).expect(5).err,
-            "pruned",
-        );
+        network
+            .run(&format!("rules explain {id} --timeout 3s"))
+            .complains(5, "pruned");
         assert_eq!(network.ok(&format!("tx show {id}"))["status"], "failed");
     }
 

@@ -139,8 +139,7 @@ fn the_command_and_spark_submit_report_and_exit_as_quipu_does() {
     let forged = cases.all.last().unwrap();
     let words = ["audit", forged.name, "--genesis", GENESIS];
     let local = quipu(dir, &words).expect(3);
-    let without_java = said(spark.command(dir).args(words).env("JAVA_HOME", "/nowhere")).expect(1);
-    assert!(without_java.err.contains("Java 17"), "{}", without_java.err);
+    said(spark.command(dir).args(words).env("JAVA_HOME", "/nowhere")).complains(1, "Java 17");
     let output = run(&[&words[..], &["--master", "local[2]"]].concat()).expect(3);
     assert_eq!(output.out, local.out);
 

@@ -154,14 +154,8 @@ fn a_receipt_verifies_only_the_file_whose_hash_took_effect(network: &Network) {
     let expected = json!({"file": "original", "hash": hash, "namespace": "default", "key": "doc"});
     assert_eq!(matched["matched"], expected);
     assert_eq!(network.ok("get doc")["value"], hash);
-    assert_eq!(
-        verify(put("--if-present"), "changed").expect(3).error().0,
-        "another_file"
-    );
-    assert_eq!(
-        verify(put("--if-absent"), "original").expect(3).error().0,
-        "not_applied"
-    );
+    verify(put("--if-present"), "changed").fails(3, "another_file");
+    verify(put("--if-absent"), "original").fails(3, "not_applied");
 
     let with_hash = |op| json!({"op": op, "key": "doc", "value": hash});
     for (operations, code) in [

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::fixture::{signed_by, transactions_of};
 use crate::organisations::{BOTH, Network};
-use crate::policies::{assert_mentions, error_of};
+use crate::policies::assert_mentions;
 use crate::run::Rows as _;
 use crate::run::{self, CommandOutput, text};
 
@@ -80,7 +80,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
     ]);
     assert_eq!(show_offline(&network, "deeds")["changes"], expected);
     assert_eq!(
-        error_of(&run(&network, 6, "request send deeds"))["detail"],
+        run(&network, 6, "request send deeds").error_object()["detail"],
         "not_approved"
     );
     let signed = network.ok("request sign deeds --administrator bank.key");
@@ -117,7 +117,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
     edit(&network, "deeds", "partial", |bundle| bundle.change = None);
     network.ok("request send partial");
     assert_eq!(
-        error_of(&run(&network, 6, "request send late"))["detail"],
+        run(&network, 6, "request send late").error_object()["detail"],
         "wrong_sequence"
     );
     let height = network.ok("request send deeds")["height"].take();
@@ -155,11 +155,11 @@ fn reuse_the_names_of_an_organisation(network: &Network) {
         2,
         "genesis new --name x --namespace quipu.system=everyone --out x.toml acme.toml",
     );
-    assert_mentions(&error_of(&system), "never be upgraded");
+    assert_mentions(&system.error_object(), "never be upgraded");
     let genesis = network.read_text("genesis.toml");
     network.write("x.toml", genesis.replace("\"default\"", "\"quipu.system\""));
     assert_mentions(
-        &error_of(&run(network, 1, "genesis sign x.toml --key acme.key")),
+        &run(network, 1, "genesis sign x.toml --key acme.key").error_object(),
         "never be upgraded",
     );
 }
@@ -195,7 +195,7 @@ fn a_chain_that_once_listed_the_system_namespace_is_not_upgradable() {
         "request send upgrade",
         "namespace add cash --policy assets --writers everyone",
     ] {
-        assert_eq!(error_of(&run(6, line))["detail"], "not_upgradable", "{line}");
+        assert_eq!(run(6, line).error_object()["detail"], "not_upgradable", "{line}");
     }
     assert_eq!(run(0, "network status").json()["level"], "0");
 }
@@ -272,8 +272,7 @@ fn a_chain_above_the_programs_level_needs_an_upgrade_and_is_not_corrupt() {
             "{line}: {message}"
         );
     }
-    let node = run::daemon::daemon(network.dir(), &["run", "--dir", "node1"]).expect(1);
-    assert!(node.err.contains("upgrade needed: block"), "{}", node.err);
+    run::daemon::daemon(network.dir(), &["run", "--dir", "node1"]).complains(1, "upgrade needed: block");
     assert!(
         ["copy", "again", "spare"]
             .iter()

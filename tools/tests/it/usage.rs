@@ -3,7 +3,7 @@
 use std::io::Read;
 use std::process::Stdio;
 
-use crate::run::{command, quipu, quipu_json, said, text};
+use crate::run::{assert_has, command, quipu, quipu_json, said, text};
 
 #[test]
 fn a_wrong_command_line_exits_with_2_and_says_so_in_either_form() {
@@ -30,11 +30,7 @@ fn a_wrong_command_line_exits_with_2_and_says_so_in_either_form() {
 fn help_and_version_are_data() {
     let dir = tempfile::tempdir().unwrap();
     let help = quipu(dir.path(), &["--help"]).expect(0);
-    assert!(
-        help.out.contains("Exit codes: 0 ok, 1 failure, 2 usage"),
-        "{}",
-        help.out
-    );
+    assert_has(&help.out, "Exit codes: 0 ok, 1 failure, 2 usage");
     for verb in [
         "network", "key", "genesis", "tx", "get", "scan", "history", "block", "watch", "verify", "backup", "bench",
     ] {
@@ -46,25 +42,18 @@ fn help_and_version_are_data() {
 #[test]
 fn a_missing_input_is_named_with_advice() {
     let dir = tempfile::tempdir().unwrap();
-    let told = quipu(dir.path(), &["get", "k"]).expect(2);
-    assert!(told.err.contains("--network or QUIPU_NETWORK"), "{}", told.err);
-    let empty = said(
+    quipu(dir.path(), &["get", "k"]).complains(2, "--network or QUIPU_NETWORK");
+    said(
         command(dir.path(), &["get", "k"])
             .env("QUIPU_NETWORK", "")
             .env("QUIPU_KEY", ""),
     )
-    .expect(2);
-    assert!(empty.err.contains("no network was given"), "{}", empty.err);
-    let said = quipu(dir.path(), &["get", "k", "--network", "."]).expect(1);
-    assert!(said.err.contains("quipu network up --dir"), "{}", said.err);
-    let said = quipu_json(dir.path(), &["get", "k", "--network", "nowhere.toml"]).expect(1);
-    assert_eq!(said.error().0, "genesis");
-    let said = quipu_json(dir.path(), &["key", "show", "none.key"]).expect(1);
-    assert_eq!(said.error().0, "key_file");
-    let said = quipu(dir.path(), &["verify", ".", "--genesis", "none.toml"]).expect(1);
-    assert!(said.err.contains("none.toml"), "{}", said.err);
-    let said = quipu(dir.path(), &["verify", ".", "--genesis", "x", "--expect", "12"]).expect(2);
-    assert!(said.err.contains("HEIGHT:HASH"), "{}", said.err);
+    .complains(2, "no network was given");
+    quipu(dir.path(), &["get", "k", "--network", "."]).complains(1, "quipu network up --dir");
+    quipu_json(dir.path(), &["get", "k", "--network", "nowhere.toml"]).fails(1, "genesis");
+    quipu_json(dir.path(), &["key", "show", "none.key"]).fails(1, "key_file");
+    quipu(dir.path(), &["verify", ".", "--genesis", "none.toml"]).complains(1, "none.toml");
+    quipu(dir.path(), &["verify", ".", "--genesis", "x", "--expect", "12"]).complains(2, "HEIGHT:HASH");
 }
 
 #[test]
@@ -105,24 +94,9 @@ fn an_encrypted_key_needs_its_passphrase() {
     let with = |passphrase: &str, words: &[&str]| said(command(dir.path(), words).env("QUIPU_PASSPHRASE", passphrase));
     let made = with("open sesame", &["key", "generate", "a.key", "--encrypt"]).expect(0);
     assert_eq!(with("open sesame", &["key", "show", "a.key"]).expect(0).out, made.out);
-    assert!(
-        with("sesame", &["key", "show", "a.key"])
-            .expect(1)
-            .err
-            .contains("wrong passphrase")
-    );
-    assert!(
-        quipu(dir.path(), &["key", "show", "a.key"])
-            .expect(1)
-            .err
-            .contains("QUIPU_PASSPHRASE")
-    );
-    assert!(
-        quipu(dir.path(), &["key", "generate", "b.key", "--encrypt"])
-            .expect(1)
-            .err
-            .contains("QUIPU_PASSPHRASE")
-    );
+    with("sesame", &["key", "show", "a.key"]).complains(1, "wrong passphrase");
+    quipu(dir.path(), &["key", "show", "a.key"]).complains(1, "QUIPU_PASSPHRASE");
+    quipu(dir.path(), &["key", "generate", "b.key", "--encrypt"]).complains(1, "QUIPU_PASSPHRASE");
     assert!(!dir.path().join("b.key").exists());
 }
 

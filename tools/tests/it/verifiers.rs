@@ -4,8 +4,8 @@ use quipu_testkit::files::edit;
 
 use crate::lie;
 use crate::run::network::Network;
-use crate::run::text;
 use crate::run::web::python_is_there;
+use crate::run::{assert_has, text};
 
 impl Network {
     /// Changes single bytes all over a file: each time it must be refused, in words.
@@ -85,10 +85,7 @@ fn another_program_verifies_all_that_a_network_hands_out_and_finds_every_change(
         .expect(0)
         .out;
     assert!(proven.contains("\ntransactions  303\n"), "{proven}");
-    assert!(
-        proven.contains("as a majority has signed: node1 of development"),
-        "{proven}"
-    );
+    assert_has(&proven, "as a majority has signed: node1 of development");
     let proven = network.verify_py(&["receipt", "put", "--max-age", "1h"]).expect(0).out;
     assert!(proven.contains("position 0, and was applied"), "{proven}");
     assert!(proven.contains("in default, set colour to red"), "{proven}");
@@ -129,9 +126,6 @@ fn another_program_names_a_liar_by_evidence() {
     network.verify_py(&["evidence", "slander"]).expect(3);
     network.write("left", lie::overruled(network.dir()));
     let proven = network.verify_py(&["evidence", "left"]).expect(0).out;
-    assert!(
-        proven.contains("node2 of development, node3 of development"),
-        "{proven}"
-    );
+    assert_has(&proven, "node2 of development, node3 of development");
     network.expect_every_change_found("evidence", "lied", 24);
 }

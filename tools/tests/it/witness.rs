@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::run::Rows as _;
 use crate::run::daemon::free_address;
 use crate::run::network::Network;
-use crate::run::{number, quipu, said, text, words};
+use crate::run::{assert_has, number, quipu, said, text, words};
 
 const POLICY: &str = "--witnesses witnesses.toml";
 const TRUST: &str = "--genesis genesis.toml --witnesses witnesses.toml";
@@ -47,14 +47,6 @@ fn signers(witnessed: &Value) -> Vec<String> {
     witnessed["witnesses"].column("name")
 }
 
-/// Checks the exit code and the error code of a command, and returns its message.
-#[track_caller]
-fn fails(net: &Network, line: &str, exit: i32, code: &str) -> String {
-    let (actual, message) = net.run(line).expect(exit).error();
-    assert_eq!(actual, code, "{message}");
-    message
-}
-
 #[track_caller]
 fn wait_for_gauge(net: &Network, name: &str, witness: &str, is_wanted: impl Fn(u64) -> bool) {
     let address = net.read_text("feeder/address");
@@ -78,7 +70,7 @@ fn witnesses_cosign_one_history_and_refuse_a_rewritten_one() {
     .expect(0);
     let status = start_witnesses(net, 4);
     assert!(status["witnesses"][3]["pid"].is_u64() && status["feeder"]["pid"].is_u64());
-    fails(net, "network up --detach --witnesses 5", 2, "usage");
+    net.run("network up --detach --witnesses 5").fails(2, "usage");
     a_receipt_needs_the_cosignatures_of_its_own_block(net);
     writes_go_on_without_a_feeder_and_without_witnesses(net);
     every_kind_of_source_must_contain_the_cosigned_block(net);
@@ -94,7 +86,7 @@ fn a_receipt_needs_the_cosignatures_of_its_own_block(net: &Network) {
     net.write("flipped", bytes);
     net.write("large", [0; 5000]);
     for file in ["second.cosignatures", "flipped", "large", "first", "missing"] {
-        assert!(fails(net, &verify(file), 3, "not_witnessed").starts_with(file));
+        assert!(net.run(&verify(file)).fails(3, "not_witnessed").starts_with(file));
     }
     let policy = net.read_text("witnesses.toml");
     let network = text(&net.ok("network status")["network"]);
@@ -104,43 +96,37 @@ fn a_receipt_needs_the_cosignatures_of_its_own_block(net: &Network) {
         (&network, &"7".repeat(64), "witness_policy"),
     ] {
         net.write("other.toml", policy.replace(old, new));
-        fails(
-            net,
-            "receipt verify first --genesis genesis.toml --witnesses other.toml",
-            3,
-            code,
-        );
+        net.run("receipt verify first --genesis genesis.toml --witnesses other.toml")
+            .fails(3, code);
     }
     for files in ["missing --witnesses witnesses.toml", "first --witnesses missing"] {
         let line = format!("receipt verify {files} --genesis genesis.toml");
-        assert!(fails(net, &line, 1, "no_such_file").starts_with("missing"));
+        assert!(net.run(&line).fails(1, "no_such_file").starts_with("missing"));
     }
-    fails(net, "witness feed --witnesses other.toml", 3, "witness_policy");
-    fails(net, &format!("witness feed {POLICY} --node node9"), 2, "usage");
+    net.run("witness feed --witnesses other.toml")
+        .fails(3, "witness_policy");
+    net.run(&format!("witness feed {POLICY} --node node9"))
+        .fails(2, "usage");
 }
 
 fn writes_go_on_without_a_feeder_and_without_witnesses(net: &Network) {
     assert!(net.ok("network stop feeder --kill")["feeder"]["pid"].is_null());
     let get = |id: &str, file: &str| format!("receipt get {id} {POLICY} --out {file} --timeout 1s");
     // The failure must leave the earlier receipt with its cosignatures.
-    fails(net, &get(&put(net), "first"), 5, "not_witnessed");
+    net.run(&get(&put(net), "first")).fails(5, "not_witnessed");
     net.ok(&format!("receipt verify first {TRUST}"));
     let unlisted = format!("witness feed {POLICY} --once --key administrator.key --node node1");
-    fails(net, &unlisted, 6, "not_allowed");
+    net.run(&unlisted).fails(6, "not_allowed");
     // It is refused also when a listed feeder has left it nothing to send.
     net.run(&format!("witness feed {POLICY} --once")).expect(0);
-    fails(net, &unlisted, 6, "not_allowed");
+    net.run(&unlisted).fails(6, "not_allowed");
 
     for number in 1..=4 {
         net.ok(&format!("network stop witness{number} --kill"));
     }
     let id = put(net);
-    fails(
-        net,
-        &format!("witness get {POLICY} --out none --timeout 100ms"),
-        5,
-        "not_witnessed",
-    );
+    net.run(&format!("witness get {POLICY} --out none --timeout 100ms"))
+        .fails(5, "not_witnessed");
     for name in ["witness2", "witness3", "witness4", "feeder"] {
         net.ok(&format!("network start {name}"));
     }
@@ -148,10 +134,9 @@ fn writes_go_on_without_a_feeder_and_without_witnesses(net: &Network) {
         signers(&receipt(net, &id, "third")),
         ["witness2", "witness3", "witness4"]
     );
-    assert!(
-        net.run_text("network status")
-            .out
-            .contains("witnesses.toml; 3 of 4 running; feeder running")
+    assert_has(
+        &net.run_text("network status").out,
+        "witnesses.toml; 3 of 4 running; feeder running",
     );
     net.ok("network up --detach");
 }
@@ -181,14 +166,11 @@ fn every_kind_of_source_must_contain_the_cosigned_block(net: &Network) {
     let [report, ..] = ["node1", "export", "archive", "node1 --level headers"].map(check);
     let expect = |hash: &Value| format!("export --expect {}:{}", text(&report["height"]), text(hash));
     check(&expect(&report["tip"]));
-    fails(net, &verify(&expect(&highest["hash"])), 3, "verification_failed");
+    net.run(&verify(&expect(&highest["hash"])))
+        .fails(3, "verification_failed");
     assert!(net.run(&verify(".old")).expect(3).json()["witnessed"].is_null());
-    fails(
-        net,
-        &format!("verify export {TRUST} --cosignatures flipped"),
-        3,
-        "not_witnessed",
-    );
+    net.run(&format!("verify export {TRUST} --cosignatures flipped"))
+        .fails(3, "not_witnessed");
 }
 
 fn a_rewritten_history_is_not_cosigned(net: &Network) {
@@ -201,20 +183,18 @@ fn a_rewritten_history_is_not_cosigned(net: &Network) {
     let policy = net.read_text("witnesses.toml");
     net.write("witnesses.toml", policy.replacen("address", "# address", 1));
     let get = format!("receipt get {} {POLICY} --out forged --timeout 60s", put(net));
-    fails(net, &get, 3, "witness_conflict");
+    net.run(&get).fails(3, "witness_conflict");
     net.ok("receipt verify forged --genesis genesis.toml");
-    fails(
-        net,
-        &format!("receipt verify forged {TRUST} --cosignatures first.cosignatures"),
-        3,
-        "not_witnessed",
-    );
+    net.run(&format!(
+        "receipt verify forged {TRUST} --cosignatures first.cosignatures"
+    ))
+    .fails(3, "not_witnessed");
     // The fork is reported while the new chain is shorter than the witnesses', and once it is longer.
     let feed = format!("witness feed {POLICY} --once");
-    fails(net, &feed, 3, "fork");
+    net.run(&feed).fails(3, "fork");
     let held = number(&net.ok(&format!("witness get {POLICY} --out highest"))["height"]);
     while number(&net.ok("tx put key other")["height"]) <= held + 1 {}
-    fails(net, &feed, 3, "fork");
+    net.run(&feed).fails(3, "fork");
     wait_for_gauge(net, "fork", "witness2", |fork| fork == 1);
     net.down();
     // A resumed verification checks the cosigned block too.

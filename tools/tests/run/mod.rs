@@ -43,6 +43,20 @@ impl CommandOutput {
         self
     }
 
+    /// Checks the exit code and the code of the error object. Returns the error's message.
+    #[track_caller]
+    pub(crate) fn fails(self, exit: i32, code: &str) -> String {
+        let (found, message) = self.expect(exit).error();
+        assert_eq!(found, code, "{message}");
+        message
+    }
+
+    /// Checks the exit code, and that standard error contains `part`.
+    #[track_caller]
+    pub(crate) fn complains(self, exit: i32, part: &str) {
+        assert_has(&self.expect(exit).err, part);
+    }
+
     /// Standard output as one object.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
@@ -56,16 +70,19 @@ impl CommandOutput {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {}", self.out))
     }
 
-    /// The code and the message of the error object on standard error.
+    /// The error object in the last line of standard error.
+    #[track_caller]
+    pub(crate) fn error_object(&self) -> Value {
+        let line = self.err.lines().last().unwrap_or_default();
+        let mut parsed: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
+        parsed["error"].take()
+    }
+
+    /// The code and the message of the error object.
     #[track_caller]
     pub(crate) fn error(&self) -> (String, String) {
-        let line = self
-            .err
-            .lines()
-            .last()
-            .unwrap_or_else(|| panic!("nothing on standard error"));
-        let error: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
-        (text(&error["error"]["code"]), text(&error["error"]["message"]))
+        let error = self.error_object();
+        (text(&error["code"]), text(&error["message"]))
     }
 }
 

@@ -8,8 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, thread};
 
-use serde_json::Value;
-
 use crate::run::agent::{APPROVE, AgentNetwork};
 use crate::run::said;
 
@@ -140,8 +138,7 @@ fn refused_after(net: &AgentNetwork, count: usize, line: &str) -> Command {
 #[track_caller]
 fn check(command: &mut Command, code: &str, text: &str) {
     println!("{:?}", command.get_args());
-    let output = said(command).expect(1);
-    let error = &serde_json::from_str::<Value>(output.err.lines().last().unwrap()).unwrap()["error"];
+    let error = said(command).expect(1).error_object();
     assert_eq!(error["code"], code, "{error}");
     let explanation = format!("{} {}", error["message"], error["hint"]);
     assert!(error["hint"].is_string() && explanation.contains(text), "{error}");

@@ -189,10 +189,9 @@ mod full_tier {
 
         let mut distrustful = Gateway::start(network.dir(), &network.path("gw2"), &["--config", "sso.toml"]);
         distrustful.token.clone_from(&old);
-        assert_eq!(
-            distrustful.get("/v1/state/default/k").expect(503)["code"],
-            "issuer_unavailable"
-        );
+        distrustful
+            .get("/v1/state/default/k")
+            .refused(503, "issuer_unavailable");
         distrustful.process.wait_for_log("certificate");
 
         provider.kill();

@@ -120,10 +120,7 @@ fn repeats_get_the_first_outcome_also_concurrently_and_after_a_kill() {
     gateway.restart();
     assert_eq!(caller.send("refused", &conditional).expect(422), refusal);
     assert_eq!(caller.send("\"k\"", &put).expect(200), first);
-    assert_eq!(
-        caller.send("k", &conditional).expect(422)["code"],
-        "idempotency_key_reused"
-    );
+    caller.send("k", &conditional).refused(422, "idempotency_key_reused");
     caller.send("\"k", &put).expect(400);
     assert_eq!((versions(&network, "a"), signatures(&gateway)), (1, 2));
 

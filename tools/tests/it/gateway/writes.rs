@@ -59,10 +59,7 @@ fn puts_are_applied_atomically_certified_and_logged_without_secrets() {
         ["requirement_failed", "1"]
     );
     network.run("get c").expect(4);
-    assert_eq!(
-        apply(&gateway, "missing", &[put("a")]).expect(403)["code"],
-        "not_permitted"
-    );
+    apply(&gateway, "missing", &[put("a")]).refused(403, "not_permitted");
     let large = gateway.send("PUT", "/v1/state/default/a", &raw, &vec![b'x'; 300_000]);
     assert_eq!(large.expect(413)["code"], "too_large");
     let keys = Vec::from_iter((0..1024).map(|key| put(&key.to_string())));
@@ -84,15 +81,9 @@ fn every_instruction_works_and_an_id_pays_once() {
     let network = Network::up(1);
     let gateway = start(&network);
     let mut payment = json!({"namespace": "cash", "asset": "EUR", "to": "client/b", "amount": "12.50"});
-    assert_eq!(
-        gateway.post("/v1/payments", &payment).expect(422)["code"],
-        "wrong_policy"
-    );
+    gateway.post("/v1/payments", &payment).refused(422, "wrong_policy");
     network.ok("namespace add cash --policy assets --controls --writers everyone");
-    assert_eq!(
-        gateway.post("/v1/payments", &payment).expect(422)["code"],
-        "unknown_asset"
-    );
+    gateway.post("/v1/payments", &payment).refused(422, "unknown_asset");
     let force = json!({"op": "force-transfer", "asset": "EUR", "from": "client/b", "to": "client", "amount": 1});
     for (id, mut operation) in (0..).zip([
         json!({"op": "define", "decimals": 2, "issuer": "client/mint"}),
@@ -161,10 +152,7 @@ fn a_token_reaches_only_its_namespaces_and_their_real_companions() {
             json!({"op": "open", "asset": "EUR"}),
         ] {
             operation["namespace"] = json!(namespace);
-            assert_eq!(
-                apply(&gateway, "deeds", &[put("a"), operation]).expect(403)["code"],
-                "forbidden"
-            );
+            apply(&gateway, "deeds", &[put("a"), operation]).refused(403, "forbidden");
         }
     }
     gateway
@@ -200,10 +188,7 @@ fn a_token_reaches_only_its_namespaces_and_their_real_companions() {
         }
     });
     network.ok("member revoke bob");
-    assert_eq!(
-        apply(&gateway, "deeds", &[put("d")]).expect(403)["code"],
-        "unknown_member"
-    );
+    apply(&gateway, "deeds", &[put("d")]).refused(403, "unknown_member");
 }
 
 #[test]
@@ -245,10 +230,7 @@ fn keys_go_to_their_shards_and_span_them_atomically() {
         json!({"op": "delete", "key": two}),
         |value| json!({"op": "require", "key": one, "value": value}),
     );
-    assert_eq!(
-        apply(&gateway, "default", &[delete.clone(), require("2")]).expect(422)["code"],
-        "requirement_failed"
-    );
+    apply(&gateway, "default", &[delete.clone(), require("2")]).refused(422, "requirement_failed");
     gateway
         .post(
             "/v1/apply",

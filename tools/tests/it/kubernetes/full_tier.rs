@@ -78,12 +78,8 @@ fn an_api_server_admits_the_pods_under_the_restricted_standard() {
     assert_eq!(pods.len(), 1 + 3 + 6);
     let mut privileged = pods[0].clone();
     privileged["spec"]["containers"][0]["securityContext"]["allowPrivilegeEscalation"] = json!(true);
-    assert!(
-        api.create(&[privileged])
-            .expect(1)
-            .err
-            .contains("violates PodSecurity \"restricted")
-    );
+    api.create(&[privileged])
+        .complains(1, "violates PodSecurity \"restricted");
     api.create(&pods).expect(0);
 
     let budgets = api.list("poddisruptionbudgets");

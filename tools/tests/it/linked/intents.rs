@@ -6,13 +6,6 @@ use super::market::Market;
 use crate::run::CommandOutput;
 use crate::run::Rows as _;
 
-/// Checks the exit code, and that the error mentions `cause`.
-#[track_caller]
-fn refused(output: CommandOutput, code: i32, cause: &str) {
-    let output = output.expect(code);
-    assert!(output.err.contains(cause), "{}", output.err);
-}
-
 fn first_line(output: &CommandOutput) -> Value {
     serde_json::from_str(output.out.lines().next().unwrap()).unwrap()
 }
@@ -30,15 +23,17 @@ fn a_swap_commits_or_aborts_on_both_ledgers() {
     // Neither a missing signature nor a missing link uses up the intent.
     let id = market.draft("first", 30, "1h");
     market.ok("bonds", "intent sign first.intent --key alice.key");
-    refused(market.run("bonds", "intent sign first.intent"), 2, "is not a signer");
-    refused(send("first"), 6, "not_signed");
+    market
+        .run("bonds", "intent sign first.intent")
+        .complains(2, "is not a signer");
+    send("first").complains(6, "not_signed");
     market.ok("bonds", "intent sign first.intent --key bob.key");
-    refused(send("first"), 6, "not_upgraded");
+    send("first").complains(6, "not_upgraded");
     market.ok("cash", "network upgrade");
     market.ok("bonds", "link add cash --sign link.request");
     market.ok("bonds", "request send link.request");
     market.ok("bonds", "request send link.request");
-    refused(send("first"), 6, "'cash' has no link to ledger 'bonds'");
+    send("first").complains(6, "'cash' has no link to ledger 'bonds'");
     assert_eq!(market.in_doubt(), [0, 0]);
     market.ok("cash", "link add bonds");
     assert_eq!(market.ok("cash", "link add bonds")["requests"], json!([]));
@@ -61,7 +56,7 @@ fn a_swap_commits_or_aborts_on_both_ledgers() {
         market.ok(ledger, "member set-roles bob writer trader");
     }
     let id = market.trade("dear", 71, "1h");
-    refused(send("dear"), 6, "insufficient_funds");
+    send("dear").complains(6, "insufficient_funds");
     let shown = market.ok("cash", &format!("intent show {id} --key bob.key"));
     let mut statuses = Vec::from_iter(shown["ledgers"].rows().iter().map(|it| it["status"].to_string()));
     statuses.sort();
@@ -81,16 +76,16 @@ fn a_swap_commits_or_aborts_on_both_ledgers() {
     market.ok("bonds", "intent send slow.intent --key alice.key --until prepared");
     assert_eq!(market.ok("cash", "intent list")["intents"][0]["locks"].rows().len(), 3);
     let pay = "asset transfer 1 --to alice --asset cash --namespace assets --key bob.key --timeout 2s";
-    refused(market.run("cash", pay), 6, "locked");
+    market.run("cash", pay).complains(6, "locked");
     market.trade("rival", 6, "1h");
-    refused(send("rival"), 6, "locked");
-    refused(market.run("cash", "link remove bonds"), 6, "link_in_use");
-    refused(
-        market.run("cash", &format!("intent end {id} --abort --ledger bonds")),
-        2,
-        "responds, so it decides",
-    );
-    refused(market.run("cash", &format!("intent end {id} --abort")), 6, "stranger");
+    send("rival").complains(6, "locked");
+    market.run("cash", "link remove bonds").complains(6, "link_in_use");
+    market
+        .run("cash", &format!("intent end {id} --abort --ledger bonds"))
+        .complains(2, "responds, so it decides");
+    market
+        .run("cash", &format!("intent end {id} --abort"))
+        .complains(6, "stranger");
     assert_eq!(
         first_line(&market.run("cash", "relay --once --key bob.key").expect(0))["decision"],
         "commit"
@@ -135,7 +130,7 @@ fn two_owners_swap_on_one_ledger_without_a_link(market: &Market) {
         market.run("bonds", &format!("intent send {name}.intent"))
     };
     swap("first", "absent").expect(0);
-    refused(swap("second", "absent"), 6, "condition_failed");
+    swap("second", "absent").complains(6, "condition_failed");
     assert_eq!(
         (market.traded().0, &market.ok("bonds", "get paid")["value"]),
         (4, &json!("first"))
@@ -190,7 +185,7 @@ mod full_tier {
         market.ok("bonds", "intent send slow.intent --key alice.key --until prepared");
         let locked = market.run("cash", &asset("accept-issuer --timeout 2s"));
         let watch = format!("watch --once --from {}", number(&locked.json()["height"]) + 1);
-        refused(locked, 6, &id);
+        locked.complains(6, &id);
 
         let mut accept = market.command("cash", &asset("accept-issuer"));
         let mut accept = accept.stdout(Stdio::null()).spawn().unwrap();

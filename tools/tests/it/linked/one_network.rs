@@ -98,10 +98,8 @@ fn governance_reaches_every_shard_or_says_that_it_has_not() {
         assert_has(&net.run(line).expect(2).error().1, "2 shards");
     }
     for line in ["watch --once", "backup create"] {
-        assert_has(
-            &net.run_text(&format!("{line} --network shard2")).expect(0).err,
-            "only shard 'shard2'",
-        );
+        net.run_text(&format!("{line} --network shard2"))
+            .complains(0, "only shard 'shard2'");
     }
 }
 
@@ -285,10 +283,7 @@ mod full_tier {
             "organisation add bank.toml",
             "member add clerk clerk.key --organisation bank --network south --this-shard",
         ]);
-        assert_eq!(
-            net.run("member add clerk clerk.key").expect(1).error().0,
-            "partial_change"
-        );
+        net.run("member add clerk clerk.key").fails(1, "partial_change");
         assert_has(
             &net.run("doctor .").expect(1).out,
             "clerk to write in orders: absent on south",

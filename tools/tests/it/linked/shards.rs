@@ -217,13 +217,9 @@ fn separate_ledgers_become_shards_by_request_files_and_one_leaves_again() {
     let [north, south] = [Network::up(1), Network::up(1)];
     let other = south.dir().to_str().unwrap();
     south.ok("tx put taken 1");
-    assert!(
-        north
-            .run(&format!("shard init {other}"))
-            .expect(6)
-            .err
-            .contains("already has keys")
-    );
+    north
+        .run(&format!("shard init {other}"))
+        .complains(6, "already has keys");
     south.ok("tx delete taken");
     north.run("shard list").expect(6);
 

@@ -73,10 +73,7 @@ async fn a_repeat_finishes_the_write_that_a_shard_has_denied() {
     }
     let mut refused = puts(&keys);
     refused.1["operations"][0] = serde_json::json!({"op": "require", "key": "a", "absent": true});
-    assert_eq!(
-        caller.send("refused", &refused).expect(422)["code"],
-        "requirement_failed"
-    );
+    caller.send("refused", &refused).refused(422, "requirement_failed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -206,8 +206,7 @@ mod full_tier {
 
             database.postgres().unwrap().stop();
             let height = put(&network, "missed");
-            let down = database.run(&network, "--timeout 5s").expect(5);
-            assert_eq!(down.error().0, "database_unavailable");
+            database.run(&network, "--timeout 5s").fails(5, "database_unavailable");
             for name in ["database_errors_total", "lag_seconds"] {
                 wait_for_metric(&metrics, name, |value| value > 1.0);
             }

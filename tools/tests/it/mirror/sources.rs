@@ -61,10 +61,7 @@ fn a_block_with_a_false_outcome_or_a_changed_value_is_not_written() {
         for lie in [false_outcome, changed_value] {
             script.lock().unwrap().edit = Some(Box::new(lie));
             for database in &databases {
-                assert_eq!(
-                    database.run(&network, options).expect(3).error().0,
-                    "verification_failed"
-                );
+                database.run(&network, options).fails(3, "verification_failed");
                 let tables = ["quipu_mirror", "blocks", "transactions", "writes", "state"];
                 let rows = tables.map(|table| format!("SELECT '{table}' FROM {table} WHERE height >= {height}"));
                 assert_eq!(database.sql(&rows.join(" UNION ")), "");

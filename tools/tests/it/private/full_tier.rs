@@ -13,7 +13,7 @@ use super::{Consortium, MARKER, check_lifecycle};
 use crate::load::write_while;
 use crate::provenance::prune_below;
 use crate::run::network::Network;
-use crate::run::text;
+use crate::run::{assert_has, text};
 
 #[test]
 #[ignore = "full tier: the quick tier runs this in a directory"]
@@ -63,10 +63,8 @@ fn without_certificates_everything_but_a_disclosure_works() {
     test.ok("rules set rules.toml --namespace deals");
     let test = test.initialised();
     test.put("shown --vault other");
-    let refused = test
-        .private("bank", "disclose shown --out shown --vault other")
-        .expect(1);
-    assert!(refused.err.contains("certificates"), "{}", refused.err);
+    test.private("bank", "disclose shown --out shown --vault other")
+        .complains(1, "certificates");
     test.private("acme", "erase shown --vault other").expect(0);
     check_lifecycle(&test);
 }
@@ -140,10 +138,7 @@ fn a_key_belongs_to_the_organisation_and_not_to_a_revoked_member() {
     test.assert_reads("bank", "loan --key successor.key");
 
     test.ok("organisation remove city");
-    assert_eq!(
-        test.run("organisation add city.toml").expect(1).error().0,
-        "name_reused"
-    );
+    test.run("organisation add city.toml").fails(1, "name_reused");
     test.private("bank", "put loan --value-file value --key successor.key")
         .expect(0);
     assert_eq!(test.files("shared").len(), 3, "a removed reader gets no new version");
@@ -203,11 +198,7 @@ fn a_restored_vault_loses_only_erased_keys_and_rotation_keeps_old_files_readable
         test.assert_reads("bank", &format!("{key} --vault backup"));
     }
     let rotated = test.private("bank", "init --rotate --identity old.identity").expect(0);
-    assert!(
-        rotated.json()["warnings"]
-            .to_string()
-            .contains("lacks the previous key")
-    );
+    assert_has(&rotated.json()["warnings"].to_string(), "lacks the previous key");
 }
 
 #[test]

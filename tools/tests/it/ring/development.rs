@@ -12,7 +12,7 @@ use super::forgery::damage_frame;
 use crate::load;
 use crate::run::daemon::daemon;
 use crate::run::network::Network;
-use crate::run::text;
+use crate::run::{assert_has, text};
 
 /// Waits until `peers` peers hold three sound copies of all blocks up to `last`.
 #[track_caller]
@@ -56,13 +56,9 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
     wait_until("doctor reads the ring", || {
         network.run("doctor node1").out.contains("has blocks 0 to")
     });
-    assert!(
-        network
-            .run("network up --archive-peers 2 --detach")
-            .expect(2)
-            .error()
-            .1
-            .contains("has 3 archive peers")
+    assert_has(
+        &network.run("network up --archive-peers 2 --detach").expect(2).error().1,
+        "has 3 archive peers",
     );
 
     // Every reader gets past damaged copies on two of the three peers.

@@ -252,8 +252,7 @@ fn a_forged_copy_is_passed_over_and_its_peer_is_named_and_then_revoked() {
         ),
         (consortium.command_line("bank-1", &join), "is in use by another process"),
     ] {
-        let refused = consortium.daemon(&line).expect(1);
-        assert!(refused.err.contains(message), "{}", refused.err);
+        consortium.daemon(&line).complains(1, message);
     }
 
     let revoked = client(&consortium, "clerk-bank.key");

@@ -88,7 +88,7 @@ fn one_lying_or_silent_witness_hinders_no_other() {
             })
         });
         let id = put(net);
-        let message = fails(net, &format!("witness feed {POLICY} --once"), exit, state);
+        let message = net.run(&format!("witness feed {POLICY} --once")).fails(exit, state);
         assert!(
             message.starts_with("witness1: ") && !message.contains('\u{1b}'),
             "{message}"

@@ -25,7 +25,8 @@ fn each_shard_has_its_own_witnesses() {
     });
     exits.sort_unstable();
     assert_eq!(exits, [0, 3, 3]);
-    fails(net, "witness feed --witnesses shard1/witnesses.toml", 2, "usage");
+    net.run("witness feed --witnesses shard1/witnesses.toml")
+        .fails(2, "usage");
     for shard in net.ok("network down")["shards"].as_array().unwrap() {
         assert!(shard["witnesses"][0]["pid"].is_null() && shard["feeder"]["pid"].is_null());
     }
@@ -58,7 +59,7 @@ fn a_feeder_stays_with_its_node_until_its_key_is_revoked() {
     wait_for_line("witness1: node_failed");
     let id = put(net);
     let get = format!("receipt get {id} {POLICY} --timeout 4s");
-    assert!(fails(net, &get, 5, "not_witnessed").contains("witness1 is behind"));
+    assert!(net.run(&get).fails(5, "not_witnessed").contains("witness1 is behind"));
     net.ok(&format!("network start {node}"));
     receipt(net, &id, "receipt");
 
@@ -70,7 +71,7 @@ fn a_feeder_stays_with_its_node_until_its_key_is_revoked() {
     net.ok("member add other other.key");
     net.ok("member revoke client --key other.key");
     wait_for_line("refused the connection");
-    fails(net, &feed, 6, "stranger");
+    net.run(&feed).fails(6, "stranger");
     assert!(feeder.terminate().success());
 }
 
@@ -158,7 +159,7 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
     net.ok("network down");
     let verify = |source: &str| format!("verify {source} {TRUST} --cosignatures receipt.cosignatures --partial");
     assert!(net.ok(&verify("acme"))["witnessed"].is_object());
-    fails(net, &verify(&backup), 3, "verification_failed");
+    net.run(&verify(&backup)).fails(3, "verification_failed");
 }
 
 #[test]
