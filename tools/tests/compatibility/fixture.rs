@@ -1,14 +1,15 @@
 //! A fixture archive unpacked into a temporary folder, and the replay of the commands recorded in it.
 
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::ops::Deref;
+use std::path::Path;
 use std::process::Command;
 
 use quipu_ledger::store::Store;
 use serde_json::Value;
-use tempfile::TempDir;
 
 use crate::json::{assert_compatible, parse_lines};
+use crate::run::folder::Folder;
 use crate::run::{self, CommandOutput, text, words};
 
 /// The passphrase of `clerk.key`, as set in `make-fixtures.sh`.
@@ -51,14 +52,22 @@ archives! {
 
 /// A private copy of one archive. `make-fixtures.sh` lists its contents.
 pub(crate) struct Fixture {
-    dir: TempDir,
+    dir: Folder,
     folder: &'static str,
     format: u8,
 }
 
+impl Deref for Fixture {
+    type Target = Folder;
+
+    fn deref(&self) -> &Folder {
+        &self.dir
+    }
+}
+
 impl Fixture {
     fn unpack(folder: &'static str, format: u8) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = Folder::new();
         let fixture = Self { dir, folder, format };
         fixture.add(&format!("{folder}/format-{format}"));
         let genesis = fixture.ok("genesis show genesis.toml");
@@ -73,14 +82,6 @@ impl Fixture {
             env!("CARGO_MANIFEST_DIR")
         );
         run::said(Command::new("tar").args(["-xzf", &archive]).current_dir(self.dir())).expect(0);
-    }
-
-    pub(crate) fn dir(&self) -> &Path {
-        self.dir.path()
-    }
-
-    pub(crate) fn path(&self, name: &str) -> PathBuf {
-        self.dir().join(name)
     }
 
     /// Reserves the fixture's network addresses until the returned file is dropped.

@@ -1,10 +1,9 @@
 //! The only voter of the level 1 fixture counts a refused transaction as applied, and signs the result. `quipu verify`
 //! and `verify.py` must name that transaction. The ledger's own tests also forge the state.
 
-use std::fs::{self, File};
+use std::fs::File;
 
 use quipu_crypto::id::{Height, Incarnation};
-use quipu_crypto::key_file;
 use quipu_ledger::block::{Block, Body, ExecutionCommitment, Items};
 use quipu_ledger::export::ExportReader;
 use quipu_ledger::result::{self, Outcome};
@@ -13,7 +12,6 @@ use quipu_ledger::store::{Executor, LogChange, Store};
 
 use crate::fixture::Fixture;
 use crate::json::parse_lines;
-use crate::level_1::verify_with_python;
 use crate::run::web::python_is_there;
 use crate::run::{number, text};
 
@@ -46,7 +44,7 @@ fn forge(fixture: &Fixture, height: Height, dir: &str) {
     };
     let last = tip.header();
     let header = tip.next(last.term, last.time, last.proposer, forged, &body);
-    let key = key_file::read(&fixture.path("stopped/node1/node.key"), None).unwrap();
+    let key = fixture.secret_key("stopped/node1/node.key");
     let block = rules::seal(header, body, &key).unwrap();
     append(&block);
     // An export ends at the last block that the store knows to be committed.
@@ -61,7 +59,7 @@ test_fixtures!(
 );
 
 fn both_programs_name_the_transaction_in_a_store_and_in_its_export(fixture: &Fixture) {
-    let refusals = parse_lines(&fs::read_to_string(fixture.path("refusals.ndjson")).unwrap());
+    let refusals = parse_lines(&fixture.read_text("refusals.ndjson"));
     let refusals = refusals.as_array().unwrap();
     assert_eq!(refusals.len(), 5);
     for refusal in quipu_testkit::sample(refusals, 5) {
@@ -76,7 +74,7 @@ fn both_programs_name_the_transaction_in_a_store_and_in_its_export(fixture: &Fix
                 .out
         };
         let mut reports = vec![verify(&store), verify(&export)];
-        reports.extend(python_is_there().then(|| verify_with_python(fixture, "export", &export).expect(3).err));
+        reports.extend(python_is_there().then(|| fixture.verify_py(&["export", &export]).expect(3).err));
         for report in reports {
             let (_, named) = report
                 .split_once("rule was broken: ")

@@ -1,8 +1,5 @@
 //! An upgraded chain in store format 4, as `level-1.sh` describes it: all of it opens, and a node continues from it.
 
-use std::path::Path;
-use std::process::Command;
-
 use quipu_ledger::asset::AssetAction;
 use quipu_ledger::store::{Executor, Store};
 use serde_json::Value;
@@ -12,7 +9,6 @@ use crate::copies::{export_verifies_and_imports, restore};
 use crate::fixture::{Fixture, store_format, tip};
 use crate::payments::{name, payment, submit_command};
 use crate::run::web::python_is_there;
-use crate::run::{CommandOutput, said};
 
 test_fixtures!(node_continues, quick: [f71a5ca_level_1], full: [level_1_format_1, level_1_format_2]);
 test_fixtures!(
@@ -25,19 +21,6 @@ test_fixtures!(
     quick: [level_1_format_2],
     full: [level_1_format_1, f71a5ca_level_1]
 );
-
-/// Runs `verify.py` on a file of the fixture.
-pub(crate) fn verify_with_python(fixture: &Fixture, kind: &str, file: &str) -> CommandOutput {
-    let mut python = Command::new("python3");
-    python
-        .arg("-B")
-        .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("verifiers/verify.py"));
-    said(
-        python
-            .args([kind, file, "--genesis", "genesis.toml"])
-            .current_dir(fixture.dir()),
-    )
-}
 
 fn node_continues(fixture: &Fixture) {
     let run = |code, line: &str| -> Value { fixture.run(line).expect(code).json() };
@@ -97,7 +80,7 @@ fn independent_verifier_says_what_was_paid(fixture: &Fixture) {
         return;
     }
     let assert_says = |kind, file, expected: &[&str]| {
-        let printed = verify_with_python(fixture, kind, file).expect(0).out;
+        let printed = fixture.verify_py(&[kind, file]).expect(0).out;
         assert!(expected.iter().all(|words| printed.contains(words)), "{printed}");
         assert_eq!(printed.contains("\napplied "), file == "payment.receipt", "{printed}");
     };
@@ -132,9 +115,9 @@ fn refuses_mismatched_parts(fixture: &Fixture) {
         ),
         (["policy", "definition", "definition"], "is not about an account"),
     ] {
-        let parts = parts.map(|name| std::fs::read(fixture.path(&format!("{name}.proof"))).unwrap());
-        std::fs::write(fixture.path("mixed.proof"), [vec![130], parts.concat()].concat()).unwrap();
-        verify_with_python(fixture, "proof", "mixed.proof").complains(3, problem);
+        let parts = parts.map(|name| fixture.read(&format!("{name}.proof")));
+        fixture.write("mixed.proof", [vec![130], parts.concat()].concat());
+        fixture.verify_py(&["proof", "mixed.proof"]).complains(3, problem);
         fixture.run("proof verify mixed.proof --genesis genesis.toml").expect(3);
     }
 }

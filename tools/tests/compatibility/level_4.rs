@@ -3,7 +3,6 @@
 use crate::cluster::Cluster;
 use crate::copies::{export_verifies_and_imports, restore};
 use crate::fixture::{Fixture, tip};
-use crate::level_1::verify_with_python;
 use crate::run::web::python_is_there;
 
 test_fixtures!(node_continues, quick: [level_4_5be288a], full: [level_4_format_1, level_4_format_2]);
@@ -34,8 +33,8 @@ fn backups_exports_and_receipts_open(fixture: &Fixture) {
     std::fs::remove_dir_all(fixture.path("restored")).unwrap();
     export_verifies_and_imports(fixture);
     if python_is_there() {
-        verify_with_python(fixture, "export", "chain.export").expect(0);
-        let printed = verify_with_python(fixture, "receipt", "order.receipt").expect(0).out;
+        fixture.verify_py(&["export", "chain.export"]).expect(0);
+        let printed = fixture.verify_py(&["receipt", "order.receipt"]).expect(0).out;
         let expected = "5.00 EUR from alice to bob, ordered by the issuer (id order, namespace cash, issuer bob)";
         assert!(printed.contains(expected), "{printed}");
     }

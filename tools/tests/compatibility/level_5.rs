@@ -3,7 +3,6 @@
 use crate::cluster::Cluster;
 use crate::copies::{export_verifies_and_imports, restore};
 use crate::fixture::{Fixture, tip};
-use crate::level_1::verify_with_python;
 use crate::run::web::python_is_there;
 
 test_fixtures!(node_continues, quick: [level_5_5be288a], full: [level_5_format_1, level_5_format_2]);
@@ -32,7 +31,7 @@ fn copies_and_files_open(fixture: &Fixture) {
     std::fs::remove_dir_all(fixture.path("restored")).unwrap();
     export_verifies_and_imports(fixture);
     if python_is_there() {
-        let printed = verify_with_python(fixture, "export", "chain.export").expect(0).out;
+        let printed = fixture.verify_py(&["export", "chain.export"]).expect(0).out;
         assert!(printed.contains("default: well-formed, four-eyes\n"), "{printed}");
     }
 }

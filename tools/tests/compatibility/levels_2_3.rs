@@ -113,7 +113,7 @@ fn open_tables_and_backup_settings(fixture: &Fixture) {
     let continued = fixture.ok("export net/shard1/node1 --format parquet --out tables");
     assert_eq!([&continued["added_blocks"], &continued["restored_files"]], ["0", "0"]);
     fixture.ok("backup restore backup spare --genesis west/genesis.toml --address 127.0.0.1:4700");
-    let config = std::fs::read_to_string(fixture.path("spare/node.toml")).unwrap();
+    let config = fixture.read_text("spare/node.toml");
     assert!(config.contains("engine = \"paxos\""), "{config}");
 }
 

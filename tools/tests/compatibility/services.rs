@@ -1,7 +1,5 @@
 //! The files that `services.sh` describes: today's programs continue with a vault, a gateway's directory and a mirror.
 
-use std::fs;
-
 use quipu_testkit::{Process, http, reserve_address};
 use serde_json::Value;
 
@@ -29,15 +27,13 @@ fn a_vault_a_gateway_and_a_mirror_continue() {
 
 /// The gateway must answer from its stored idempotency key, and leave the newer value alone.
 fn repeat_the_gateways_put(fixture: &Fixture) {
-    let (address, read) = (reserve_address(), |name| {
-        fs::read_to_string(fixture.path(name)).unwrap()
-    });
+    let address = reserve_address();
     let line = format!("gateway --dir gateway --listen {address} --retention 876000h");
     let gateway = Process::spawn(fixture.command(&words(&line)), &fixture.path("gateway.log"));
     gateway.wait_until("the gateway is ready", || {
         http::request(address, "GET /readyz", &[], b"").is_ok_and(|response| response.status == 200)
     });
-    let bearer = format!("Bearer {}", read("gateway/token").trim());
+    let bearer = format!("Bearer {}", fixture.read_text("gateway/token").trim());
     let headers = [
         ("Authorization", &*bearer),
         ("Idempotency-Key", "\"first\""),
@@ -49,7 +45,7 @@ fn repeat_the_gateways_put(fixture: &Fixture) {
         &headers,
         br#"{"value": "alice"}"#,
     );
-    let stored: Value = serde_json::from_str(&read("gateway.answer")).unwrap();
+    let stored: Value = serde_json::from_str(&fixture.read_text("gateway.answer")).unwrap();
     assert_compatible(&stored, &answer.unwrap().expect(200), "the repeated put");
     assert_eq!(fixture.ok("get parcel")["value"], "bob");
 }

@@ -145,7 +145,7 @@ fn witnessed_fixture() -> Fixture {
         ("large.toml", (policy.clone() + &" ".repeat(MAX_FILE_BYTES)).into()),
         ("w.toml", policy.into()),
     ] {
-        fs::write(fixture.path(name), bytes).unwrap();
+        fixture.write(name, bytes);
     }
     fixture
 }

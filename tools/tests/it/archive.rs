@@ -258,14 +258,10 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
     write(&network, 1);
     network.down();
     // Two chains of one network: the only voter is started twice from the same data.
-    let copy = |from: &str, to: &str| {
-        let mut command = std::process::Command::new("cp");
-        said(command.args(["-a", from, to]).current_dir(network.dir())).expect(0);
-    };
-    copy("node1", "before");
+    network.copy("node1", "before");
     for (place, count) in [("short", 1), ("long", 5)] {
         fs::remove_dir_all(network.path("node1")).unwrap();
-        copy("before", "node1");
+        network.copy("before", "node1");
         network.ok("network up --detach");
         write(&network, count);
         create(&network, "node1", place);
@@ -273,10 +269,10 @@ fn another_chain_is_refused_and_a_failed_run_creates_nothing() {
     }
     let before = [list(&network, "short"), list(&network, "long")];
     network.ok("export node1 --out chain");
-    copy("chain", "changed");
+    network.copy("chain", "changed");
     flip_byte(&network, "changed", network.read("chain").len() / 2);
     fs::create_dir(network.path("empty")).unwrap();
-    copy("long", "no-manifest");
+    network.copy("long", "no-manifest");
     fs::remove_file(network.path("no-manifest").join(MANIFEST)).unwrap();
     let other = Network::up(1);
     let (other_node, other_genesis) = (other.path("node1"), other.path("genesis.toml"));

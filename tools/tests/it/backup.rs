@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use quipu_testkit::files::names;
+use quipu_testkit::files::{copy_dir, names};
 use quipu_testkit::{by_tier, wait_until};
 use serde_json::Value;
 
@@ -176,11 +176,8 @@ fn damage_is_named_and_nothing_is_restored(network: &Network) {
     ];
     for (name, kind, file, spoil) in spoil {
         let copy = network.path(name);
-        fs::create_dir_all(copy.join("data")).unwrap();
+        copy_dir(&backup.join("data"), &copy.join("data"));
         fs::copy(backup.join("manifest"), copy.join("manifest")).unwrap();
-        for file in names(backup.join("data")) {
-            fs::copy(backup.join("data").join(&file), copy.join("data").join(&file)).unwrap();
-        }
         network.verify_backup(name).expect(0);
         spoil(&copy);
         let found = network.verify_backup(name).expect(3).json();

@@ -8,8 +8,6 @@ use quipu_client::protocol::ResponseBody;
 use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::SecretKey;
-use quipu_crypto::key_file;
-use quipu_genesis::ceremony;
 use quipu_ledger::membership::SignedRequest;
 use serde_json::{Value, json};
 
@@ -32,7 +30,7 @@ fn assert_warns(output: &Value, part: &str) {
 
 impl Consortium {
     fn secret(&self, name: &str) -> SecretKey {
-        key_file::read(&self.path(&format!("{name}.key")), None).unwrap()
+        self.secret_key(&format!("{name}.key"))
     }
 
     /// The first administrator writes a request. Each of the others signs it in a folder of its own, which has neither
@@ -64,7 +62,7 @@ impl Consortium {
 
     /// Has a current member's connection deliver a transaction that `sender` signed.
     fn relay(&self, sender: &str) -> ResponseBody {
-        let genesis = ceremony::read_complete(&self.path("genesis.toml")).unwrap();
+        let genesis = self.genesis("");
         let sender = self.secret(sender);
         let transaction = signed_by(
             &sender,

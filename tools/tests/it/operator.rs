@@ -65,9 +65,7 @@ fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
     assert_eq!(verdicts(&stopped, "this node"), ["doubtful"], "{stopped:?}");
     assert_eq!(verdicts(&stopped, "store"), ["fine"], "{stopped:?}");
 
-    let config = network.path(&leader).join("node.toml");
-    let right = std::fs::read_to_string(&config).unwrap();
-    std::fs::write(&config, format!("{right}\n[disc]\n")).unwrap();
+    network.configure(&leader, |config| config + "\n[disc]\n");
     let checks = examined(&network, &leader, 1);
     assert_eq!(verdicts(&checks, "configuration"), ["wrong"], "{checks:?}");
 }
@@ -81,7 +79,7 @@ fn a_state_is_carried_over_into_a_new_network() {
     let scanned = former.ok("scan --limit 4294967295");
     let entries = scanned["entries"].as_array().unwrap().iter();
     let lines: Vec<String> = entries.map(Value::to_string).collect();
-    std::fs::write(next.path("state.ndjson"), lines.join("\n")).unwrap();
+    next.write("state.ndjson", lines.join("\n"));
     assert_eq!(
         next.ok("tx import state.ndjson --key key --value value --wait certified")["applied"],
         "2"

@@ -115,8 +115,7 @@ fn a_node_directory_may_have_its_genesis_and_a_separate_data_volume(network: &Ne
 
 fn the_parent_of_the_directory_need_not_be_writable(network: &Network) {
     let (parent, home) = (network.path("lib"), network.path("lib/quipu"));
-    let readable = Command::new("chmod").args(["-R", "a+rX"]).arg(network.dir()).status();
-    assert!(readable.unwrap().success());
+    network.tool("chmod", "-R a+rX .").expect(0);
     for (words, marker) in commands("lib/quipu") {
         fs::create_dir_all(&home).unwrap();
         let mut run = command(network, &words);
@@ -124,14 +123,7 @@ fn the_parent_of_the_directory_need_not_be_writable(network: &Network) {
             chown(&home, Some(NOBODY), Some(NOBODY)).unwrap();
             // The build directory may be closed to that user.
             let program = network.path("program");
-            assert!(
-                Command::new("cp")
-                    .arg(run.get_program())
-                    .arg(&program)
-                    .status()
-                    .unwrap()
-                    .success()
-            );
+            said(Command::new("cp").arg(run.get_program()).arg(&program)).expect(0);
             run = Command::new(program);
             run.args(&words).current_dir(network.dir()).uid(NOBODY).gid(NOBODY);
         }

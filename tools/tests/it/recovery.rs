@@ -1,11 +1,10 @@
 //! End to end: forced recovery after the permanent loss of a quorum. The network continues from its last node with the
 //! organisations' approval, and every copy of the chain shows the recovery record.
 
-use std::process::Command;
 use std::sync::Mutex;
 
 use quipu_testkit::{by_tier, wait_until};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::organisations::Network;
 use crate::run::Rows as _;
@@ -55,13 +54,12 @@ fn a_network_goes_on_from_its_last_node_as_its_organisations_decide_and_every_co
     let refused = network.daemon("recover --dir city").expect(1);
     assert!(refused.err.contains("3 of 3 voters are available"), "{}", refused.err);
     // A denied voter cannot prevent a recovery by responding.
-    let (dir, file) = (network.dir(), "city/node.toml");
-    let config = std::fs::read_to_string(dir.join(file)).unwrap();
+    let config = network.read_text("city/node.toml");
     let key = network.secret_key("acme/node.key").public();
-    std::fs::write(dir.join(file), format!("deny = ['{key}']\n{config}")).unwrap();
+    network.write("city/node.toml", format!("deny = ['{key}']\n{config}"));
     let refused = network.daemon("recover --dir city").expect(1);
     assert!(refused.err.contains("2 of 3 voters are available"), "{}", refused.err);
-    std::fs::write(dir.join(file), config).unwrap();
+    network.write("city/node.toml", config);
     network.start("city");
 
     let written = lose_the_quorum_under_load(&network);
@@ -156,10 +154,6 @@ fn another_node_that_is_left_follows_the_survivor() {
     assert_eq!(reports[0]["recoveries"].rows().len(), 1);
 }
 
-fn term(block: &Value) -> u64 {
-    text(&block["term"]).parse().unwrap()
-}
-
 /// The last node that is left has itself lost something: that is said, and given up with the rest.
 #[test]
 fn blocks_that_the_survivor_has_lost_are_reported_and_abandoned() {
@@ -167,11 +161,7 @@ fn blocks_that_the_survivor_has_lost_are_reported_and_abandoned() {
     network.ok("tx put first value --wait certified");
     network.stop("acme");
     for copy in ["old", "older"] {
-        let copied = Command::new("cp")
-            .arg("-r")
-            .args([network.path("acme/data"), network.path(copy)])
-            .status();
-        assert!(copied.unwrap().success());
+        network.copy("acme/data", copy);
     }
     network.start("acme");
     network.ok("tx put later value --wait certified");
@@ -185,7 +175,7 @@ fn blocks_that_the_survivor_has_lost_are_reported_and_abandoned() {
     go_on(&mut network, "acme");
     assert_eq!(network.ok("get first")["value"], "value");
     network.run("get later").expect(4);
-    let last_term = term(&network.ok("block show"));
+    let last_term = number(&network.ok("block show")["term"]);
     assert_eq!(network.verify(&["acme"])[0]["recoveries"].rows().len(), 1);
 
     // What it wrote since is lost as well: the organisations have not decided to give that up.
@@ -199,7 +189,7 @@ fn blocks_that_the_survivor_has_lost_are_reported_and_abandoned() {
     go_on(&mut network, "acme");
     let again = network.ok("tx put again value");
     let block = network.ok(&format!("block show {}", text(&again["height"])));
-    assert!(term(&block) > last_term, "{block}");
+    assert!(number(&block["term"]) > last_term, "{block}");
 }
 
 /// Who votes changes under certificates, or not at all: that is said before the organisations sign, and after.

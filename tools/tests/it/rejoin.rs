@@ -30,11 +30,10 @@ fn a_node_that_lost_its_disk_comes_back_as_a_new_one_and_has_everything_again() 
     assert_ne!(refused.code, Some(0), "{}", refused.out);
 
     daemon::init(network.dir(), "again");
-    let file = network.path("again/node.toml");
-    let config = std::fs::read_to_string(&file).unwrap();
+    let config = network.read_text("again/node.toml");
     let eager = config.replace("snapshot_blocks = 10000", "snapshot_blocks = 20");
     assert_ne!(config, eager);
-    std::fs::write(file, eager).unwrap();
+    network.write("again/node.toml", eager);
     let again = daemon::start(network.dir(), "again");
 
     put(&network, 0);

@@ -52,11 +52,7 @@ fn a_client_remembers_a_rotation_and_no_longer_believes_the_old_key() {
     site.start_all();
     site.put("key");
     site.kill("a");
-    let copy = std::process::Command::new("cp")
-        .args(["-a", "a", "stolen"])
-        .current_dir(site.dir())
-        .status();
-    assert!(copy.unwrap().success());
+    site.copy("a", "stolen");
     site.start("a");
     site.put("key");
     rotate(&site, "a");

@@ -141,7 +141,7 @@ fn a_leader_who_wrote_two_histories_is_named_in_a_file_that_convinces_others(net
         (&against["there"]["proposer"], &"two_blocks".into())
     );
     let evidence = std::fs::read(dir.join(text(&liar["evidence"]))).unwrap();
-    let genesis = quipu_genesis::ceremony::read_complete(&dir.join("net/genesis.toml")).unwrap();
+    let genesis = network.0.genesis("net");
     let guilty = Evidence::decode(&evidence).unwrap().verify(&genesis.block()).unwrap();
     assert_eq!(guilty.slot.to_string(), text(&liar["slot"]));
 }

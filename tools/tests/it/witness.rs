@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::run::Rows as _;
 use crate::run::daemon::free_address;
 use crate::run::network::Network;
-use crate::run::{assert_has, number, quipu, said, text, words};
+use crate::run::{assert_has, number, quipu, text, words};
 
 const POLICY: &str = "--witnesses witnesses.toml";
 const TRUST: &str = "--genesis genesis.toml --witnesses witnesses.toml";
@@ -62,12 +62,7 @@ fn witnesses_cosign_one_history_and_refuse_a_rewritten_one() {
     let net = &Network::up(1);
     put(net);
     net.down();
-    said(
-        std::process::Command::new("cp")
-            .args(["-a", "node1", ".old"])
-            .current_dir(net.dir()),
-    )
-    .expect(0);
+    net.copy("node1", ".old");
     let status = start_witnesses(net, 4);
     assert!(status["witnesses"][3]["pid"].is_u64() && status["feeder"]["pid"].is_u64());
     net.run("network up --detach --witnesses 5").fails(2, "usage");

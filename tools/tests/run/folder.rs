@@ -8,7 +8,7 @@ use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_genesis::{Genesis, ceremony};
 
-use super::{CommandOutput, said};
+use super::{CommandOutput, said, words};
 
 /// A temporary folder, which is removed on drop. File names are relative to it.
 pub(crate) struct Folder(tempfile::TempDir);
@@ -50,6 +50,17 @@ impl Folder {
     #[track_caller]
     pub(crate) fn genesis(&self, dir: &str) -> Genesis {
         ceremony::read_complete(&self.path(dir).join("genesis.toml")).unwrap()
+    }
+
+    /// Runs another program here, with arguments that are separated by spaces.
+    pub(crate) fn tool(&self, program: &str, line: &str) -> CommandOutput {
+        said(Command::new(program).args(words(line)).current_dir(self.dir()))
+    }
+
+    /// Copies a file or a folder, with its modes and times.
+    #[track_caller]
+    pub(crate) fn copy(&self, from: &str, to: &str) {
+        self.tool("cp", &format!("-a {from} {to}")).expect(0);
     }
 
     /// Runs the independent verifier here.

@@ -1,7 +1,5 @@
 //! The released CLI against today's nodes. Where the output is deterministic, today's CLI must print the same.
 
-use std::fs;
-
 use quipu_testkit::wait_for;
 use serde_json::Value;
 
@@ -70,7 +68,7 @@ fn write_transactions(network: &Network) -> (String, String) {
     let failed = released(network, 6, "tx put greeting never --if-absent");
     assert_eq!(failed["reason"], "requirement_failed");
     let records: String = (0..20).map(|item| format!("{{\"id\": \"item/{item}\"}}\n")).collect();
-    fs::write(network.path("items.ndjson"), records).unwrap();
+    network.write("items.ndjson", records);
     let imported = released(network, 0, "tx import items.ndjson --key id --save batch.signed");
     assert_eq!(imported["applied"], "20");
     let last = released(network, 0, "tx put --hex 00ff 80fe --wait certified");

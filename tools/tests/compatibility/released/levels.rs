@@ -4,7 +4,6 @@
 //! and released clients keep working.
 
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use quipu_ledger::governance::Level;
@@ -20,7 +19,7 @@ use super::system::Requests;
 use super::upgrade::{assert_state, write_with_leader};
 use crate::cluster::NODES;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, number, said};
+use crate::run::{CommandOutput, number};
 
 #[test]
 #[ignore = "full tier: needs the released programs"]
@@ -44,7 +43,7 @@ fn current_cli_works_with_released_nodes() {
         run(6, "tx put greeting never --if-absent")["reason"],
         "requirement_failed"
     );
-    fs::write(network.path("items.ndjson"), "{\"id\": \"a\"}\n{\"id\": \"b\"}\n").unwrap();
+    network.write("items.ndjson", "{\"id\": \"a\"}\n{\"id\": \"b\"}\n");
     assert_eq!(run(0, "tx import items.ndjson --key id")["applied"], "2");
     assert_eq!(run(0, "get greeting --proof")["value"], "hello");
     assert_eq!(run(0, "scan")["entries"].as_array().unwrap().len(), 3);
@@ -146,12 +145,7 @@ fn refuse_with_a_released_learner(network: &Network, load: &Load) -> Process {
     let learner = start_learner(network, "node4", Version::Released);
     assert_refused_because_of(network, load, "node4");
     learner.stop();
-    said(
-        Command::new("cp")
-            .args(["-a", "node4", "before-upgrade"])
-            .current_dir(network.dir()),
-    )
-    .expect(0);
+    network.copy("node4", "before-upgrade");
     let learner = start_learner(network, "node4", Version::Current);
     write_with_leader(network, load, "node1");
     learner

@@ -2,8 +2,6 @@
 //!
 //! The linked ledger keeps running the released program, so intents and buckets also pass between the two versions.
 
-use std::fs;
-
 use quipu_testkit::wait_for;
 use serde_json::{Value, json};
 
@@ -30,7 +28,7 @@ fn rolling_upgrade_at_level_3_with_paxos_and_archive_peers() {
             rounds += 1;
             let put = |key| json!({"op": "put", "namespace": "orders", "key": key, "value": rounds.to_string()});
             let puts = Value::from_iter((0..KEYS).map(|key| put(format!("key-{key}"))));
-            fs::write(east.path("puts.json"), puts.to_string()).unwrap();
+            east.write("puts.json", puts.to_string());
             cli(&east, "tx apply puts.json --timeout 60s").expect(0);
             cli(&east, &format!("asset issue 1 --to client/alice {ASSET}")).expect(0);
         }
@@ -132,7 +130,7 @@ fn the_released_cli_writes_under_rules_at_level_5() {
     let network = start_named_network("trade", 2, &["default", "orders"]);
     let old = |code, line: &str| released(&network, line).expect(code);
     let rules = "[rule.ordered]\ncheck = 'raw(\"orders\", key) != null'\nmessage = 'Order first.'";
-    fs::write(network.path("rules.toml"), rules).unwrap();
+    network.write("rules.toml", rules);
     let set = "rules set rules.toml --namespace default";
     assert_eq!(network.ok("rules show")["rules"], json!([]));
     assert_eq!(network.run(set).expect(6).error().0, "nodes_not_ready");
@@ -149,7 +147,7 @@ fn the_released_cli_writes_under_rules_at_level_5() {
     let apply = |code, condition: &str| {
         let read = json!({"op": "require", "namespace": "orders", "key": "a", condition: true});
         let operations = json!([{"op": "put", "key": "a", "value": "1"}, read]);
-        fs::write(network.path("put.json"), operations.to_string()).unwrap();
+        network.write("put.json", operations.to_string());
         text(&old(code, "tx apply put.json").json()["id"])
     };
     let refused = apply(6, "absent");

@@ -1,6 +1,5 @@
 //! Paxos and the released programs: its chains verify with them, and its nodes work beside a released node.
 
-use std::fs;
 use std::process::Command;
 
 use quipu_testkit::wait_for;
@@ -153,9 +152,7 @@ fn elect(network: &Network, winner: &str, voter: &str) {
 
 /// Restarts a node with today's program, Paxos, and these further sections in its configuration.
 fn restart_with_paxos(network: &Network, name: &str, sections: &str) {
-    let path = network.path(name).join("node.toml");
-    let settings = fs::read_to_string(&path).unwrap();
-    fs::write(path, format!("engine = \"paxos\"\n{settings}{sections}")).unwrap();
+    network.configure(name, |settings| format!("engine = \"paxos\"\n{settings}{sections}"));
     restart_as(network, name, Version::Current);
     assert!(log(network, name).contains("engine=paxos"), "{name} does not run Paxos");
 }
@@ -166,7 +163,7 @@ fn put(network: &Network, key: &str) -> Value {
 }
 
 fn log(network: &Network, name: &str) -> String {
-    fs::read_to_string(network.path(name).join("node.log")).unwrap()
+    network.read_text(&format!("{name}/node.log"))
 }
 
 fn count_in_logs(network: &Network, message: &str) -> usize {

@@ -102,7 +102,7 @@ fn a_current_node_joins_from_a_snapshot_of_released_nodes() {
 /// Writes [`KEYS`] keys with this prefix, and then enough blocks that a new learner asks for a snapshot.
 fn write(network: &Network, prefix: &str) {
     let records = Vec::from_iter((0..KEYS).map(|item| format!(r#"{{"id": "{prefix}/{item}"}}"#)));
-    fs::write(network.path("items.ndjson"), records.join("\n")).unwrap();
+    network.write("items.ndjson", records.join("\n"));
     network.ok("tx import items.ndjson --key id");
     for item in 0..4 {
         network.ok(&format!("tx put {prefix}/{item} again --wait certified"));

@@ -2,7 +2,6 @@
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::NetworkId;
-use quipu_crypto::key_file;
 use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, SYSTEM_NAMESPACE, Upgrade};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Policy;
@@ -33,7 +32,7 @@ impl<'a> Requests<'a> {
 
     /// Signs in the organisation's name, with the key in `signer`.
     fn approve<T>(&self, request: T, hash: Hash, signer: &str) -> Approved<T> {
-        let key = key_file::read(&self.network.path(signer), None).unwrap();
+        let key = self.network.secret_key(signer);
         let approvals = vec![("acme".to_owned(), key.sign(&hash))];
         Approved { request, approvals }
     }

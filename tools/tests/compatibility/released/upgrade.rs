@@ -1,7 +1,5 @@
 //! A rolling upgrade of three released nodes to today's, one at a time and under write load.
 
-use std::fs;
-
 use quipu_testkit::wait_for;
 
 use super::load::{Load, Write};
@@ -113,7 +111,7 @@ pub(super) fn assert_state(network: &Network, writes: &[Write]) {
 /// Asserts that the chain holds each acknowledged write exactly once, at the acknowledged height, and nothing else.
 fn assert_chain(network: &Network, mut writes: Vec<Write>) {
     network.ok("export node1 --format ndjson --out chain.ndjson");
-    let blocks = parse_lines(&fs::read_to_string(network.path("chain.ndjson")).unwrap());
+    let blocks = parse_lines(&network.read_text("chain.ndjson"));
     let mut stored = Vec::new();
     for block in blocks.as_array().unwrap() {
         for transaction in block["transactions"].as_array().unwrap() {

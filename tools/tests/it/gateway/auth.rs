@@ -137,7 +137,7 @@ mod full_tier {
     use quipu_testkit::{Process, find_program, reserve_address};
 
     use super::*;
-    use crate::run::{said, words};
+    use crate::run::words;
 
     #[test]
     #[ignore = "full tier"]
@@ -147,11 +147,7 @@ mod full_tier {
             return quipu_testkit::skip("no Node.js, openssl or curl, or no npm packages in tools/tests/oidc");
         }
         let (network, address) = (Network::up(1), reserve_address());
-        let tool = |program, line: &str| {
-            said(Command::new(program).args(words(line)).current_dir(network.dir()))
-                .expect(0)
-                .out
-        };
+        let tool = |program, line: &str| network.tool(program, line).expect(0).out;
         tool(
             "openssl",
             "req -x509 -newkey ed25519 -nodes -keyout tls.key -out tls.crt -subj /CN=issuer \

@@ -1,6 +1,6 @@
 //! The examples in `tools/clients/gateway`, behind a relay that loses answers and cuts streams.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Command;
@@ -79,7 +79,7 @@ impl Example<'_> {
     }
 
     fn printed(&self) -> String {
-        fs::read_to_string(self.network.path("printed")).unwrap()
+        self.network.read_text("printed")
     }
 
     fn accept(&self, process: &Process) -> Connection {

@@ -2,7 +2,6 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::Command;
 
 use quipu_testkit::http::{self, Response};
 use quipu_testkit::{SshAgent, find_program, skip, wait_until};
@@ -10,7 +9,7 @@ use rustix::process::Signal;
 
 use super::Gateway;
 use crate::run::network::Network;
-use crate::run::{said, text, words};
+use crate::run::{text, words};
 
 fn put(gateway: &Gateway) -> Response {
     gateway.send("PUT", "/v1/state/default/a", &[], br#"{"value": "1"}"#)
@@ -87,18 +86,14 @@ fn it_serves_tls_and_reloads_only_a_valid_certificate() {
         return skip("openssl or curl is not installed");
     }
     let network = Network::created(1);
-    let run = |program, line: &str| said(Command::new(program).args(words(line)).current_dir(network.dir()));
+
     let issue = "req -x509 -newkey ed25519 -nodes -subj /CN=gateway -addext subjectAltName=IP:127.0.0.1 \
                  -keyout tls.key -out tls.crt";
-    run("openssl", issue).expect(0);
+    network.tool("openssl", issue).expect(0);
     let options = words("--tls-certificate tls.crt --tls-key tls.key");
     let gateway = Gateway::start(network.dir(), &network.path("gateway"), &options);
-    let probe = || {
-        run(
-            "curl",
-            &format!("-sS --noproxy * --cacert tls.crt https://{}/livez", gateway.address),
-        )
-    };
+    let request = format!("-sS --noproxy * --cacert tls.crt https://{}/livez", gateway.address);
+    let probe = || network.tool("curl", &request);
     assert_eq!(probe().expect(0).out, "ok\n");
     assert!(http::request(gateway.address, "GET /livez", &[], b"").is_err());
 
@@ -106,7 +101,7 @@ fn it_serves_tls_and_reloads_only_a_valid_certificate() {
     gateway.process.signal(Signal::HUP);
     gateway.process.wait_for_log("keeping the previous");
     probe().expect(0);
-    run("openssl", issue).expect(0);
+    network.tool("openssl", issue).expect(0);
     assert_ne!(probe().code, Some(0));
     gateway.process.signal(Signal::HUP);
     gateway.process.wait_for_log("reloaded the TLS");

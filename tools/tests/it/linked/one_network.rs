@@ -1,7 +1,6 @@
 //! A sharded network behaves as one: in governance, and when a shard is new, down, lost or restored.
 
 use std::fs;
-use std::process::Command;
 
 use quipu_client::linked::Shards;
 use quipu_crypto::id::NetworkId;
@@ -160,14 +159,7 @@ pub(crate) fn with_a_restored_shard() -> (Network, String) {
     let net = two_shards("");
     let key = key(&net, "shard1", "south");
     stop(&net, "shard1");
-    assert!(
-        Command::new("cp")
-            .args(["-a", "shard1", "copy"])
-            .current_dir(net.dir())
-            .status()
-            .unwrap()
-            .success()
-    );
+    net.copy("shard1", "copy");
     start(&net, "shard1");
     start(&net, "south");
     net.ok("shard add south");

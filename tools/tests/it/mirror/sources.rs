@@ -280,12 +280,7 @@ mod full_tier {
             database.catch_up(&network, "");
         }
         network.down();
-        said(
-            Command::new("cp")
-                .args(["-r", "node1/data", "old"])
-                .current_dir(network.dir()),
-        )
-        .expect(0);
+        network.copy("node1/data", "old");
         network.ok("network up --detach");
         let mirrors = follow(&network, &ahead, "");
         (0..10).for_each(|key| put_and_read_back(&network, &ahead, &format!("abandoned{key}")));

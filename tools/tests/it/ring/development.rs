@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::process::Command;
 
 use quipu_testkit::wait_until;
 use serde_json::Value;
@@ -115,21 +114,15 @@ fn a_development_network_spreads_its_chain_over_peers_that_come_and_go() {
 #[test]
 fn a_peer_refuses_a_certified_segment_of_an_abandoned_chain() {
     let network = Network::up(1);
-    let copy = |from: &str, to: &str| {
-        let copied = Command::new("cp")
-            .args(["-a", from, to])
-            .current_dir(network.dir())
-            .status();
-        assert!(copied.unwrap().success());
-    };
+
     network.down();
-    copy("node1", "earlier");
+    network.copy("node1", "earlier");
     network.ok("network up --detach");
     network.ok("tx put parcel lost");
     network.ok("archive create node1 --to abandoned --segment-blocks 64");
     network.down();
     fs::remove_dir_all(network.path("node1")).unwrap();
-    copy("earlier", "node1");
+    network.copy("earlier", "node1");
 
     // The node must not write to the ring itself, or the writer would notice the fork before the peer.
     let config = network.read_text("node1/node.toml");

@@ -1,7 +1,6 @@
 //! Eight peers of four organisations, on which all nodes depend for their old blocks.
 
 use std::collections::BTreeSet;
-use std::fs;
 
 use quipu_testkit::{deleted_below, wait_until};
 use serde_json::json;
@@ -16,17 +15,14 @@ const ORGANISATIONS: [&str; 4] = ["acme", "bank", "cusco", "delta"];
 /// Restarts every node so that it archives to `place` and prunes all that it may. Returns their operations addresses.
 fn archive_and_prune(consortium: &mut Consortium, place: &str) -> [String; 4] {
     ORGANISATIONS.map(|node| {
-        let (path, operations) = (consortium.path(&format!("{node}/node.toml")), free_address());
-        let config = fs::read_to_string(&path).unwrap();
+        let (file, operations) = (format!("{node}/node.toml"), free_address());
+        let config = consortium.read_text(&file);
         let listen = config.lines().find(|line| line.starts_with("listen")).unwrap();
         // A read must outlast the time-outs on killed peers. One that gives up earlier counts as failed, and the
         // client's next attempt finds the block in the cache.
         let archive = format!("archive = {{ place = '{place}', interval_seconds = 1, read_timeout_ms = 60000 }}");
-        fs::write(
-            path,
-            format!("{listen}\noperations.listen = '{operations}'\nhistory.keep_blocks = 1\n{archive}\n"),
-        )
-        .unwrap();
+        let config = format!("{listen}\noperations.listen = '{operations}'\nhistory.keep_blocks = 1\n{archive}\n");
+        consortium.write(&file, config);
         consortium.network.stop(node);
         consortium.network.start(node);
         operations

@@ -144,15 +144,12 @@ fn pruned_synced_and_restored_nodes_feed_a_witness_from_the_genesis() {
         free_address()
     ));
     net.ok("node add restored/node.pub.toml --administrator acme.key");
-    let config = net.path("restored/node.toml");
+
     let listen = quipu_node::config::ConfigFile::read(&net.path("restored"))
         .unwrap()
         .listen;
-    fs::write(
-        config,
-        format!("listen = '{listen}'\noperations.listen = '127.0.0.1:0'\n"),
-    )
-    .unwrap();
+    let config = format!("listen = '{listen}'\noperations.listen = '127.0.0.1:0'\n");
+    net.write("restored/node.toml", config);
     let _restored = daemon::start(net.dir(), "restored");
     feed_a_new_witness("restored");
 

@@ -38,8 +38,8 @@ impl IsolatedNode {
     /// Creates the node's directory with `quipu import`, which also checks the commitments in all headers.
     pub(super) fn import(workload: &Workload, version: Version) -> Self {
         let (folder, record) = (Network::none(), workload.chain.tip.membership().nodes[0].clone());
-        fs::write(folder.path("genesis.toml"), &workload.chain.genesis_file).unwrap();
-        fs::write(folder.path("generated.export"), workload.export()).unwrap();
+        folder.write("genesis.toml", &workload.chain.genesis_file);
+        folder.write("generated.export", workload.export());
         version
             .cli(&folder, "import generated.export --genesis genesis.toml --dir imported")
             .expect(0);
@@ -47,7 +47,7 @@ impl IsolatedNode {
         fs::rename(folder.path("imported/data"), folder.path("node/data")).unwrap();
         Store::reset_incarnation(&folder.path("node/data"), record.incarnation).unwrap();
         let incarnation = format!("format = 1\nincarnation = \"{}\"\nused = true\n", record.incarnation);
-        fs::write(folder.path("node/data/incarnation.toml"), incarnation).unwrap();
+        folder.write("node/data/incarnation.toml", incarnation);
         fs::copy(folder.path("genesis.toml"), folder.path("node/genesis.toml")).unwrap();
         key_file::write(&folder.path("node/node.key"), &fixture::node_key(0), None).unwrap();
         let node = Self {
@@ -69,7 +69,7 @@ impl IsolatedNode {
             "listen = \"{}\"\n[history]\nsnapshot_blocks = 0\n{sections}\n",
             self.record.address
         );
-        fs::write(self.folder.path("node/node.toml"), settings).unwrap();
+        self.folder.write("node/node.toml", settings);
     }
 
     /// Adds the chain's new blocks to the log of the stopped node, which executes them at its next start.
@@ -134,10 +134,7 @@ impl IsolatedNode {
         process.stop();
 
         version.cli(&self.folder, "export node --out node.export").expect(0);
-        seen.insert(
-            "the export".to_owned(),
-            fs::read(self.folder.path("node.export")).unwrap(),
-        );
+        seen.insert("the export".to_owned(), self.folder.read("node.export"));
         fs::remove_file(self.folder.path("node.export")).unwrap();
         seen.extend(self.records(workload, version));
         seen

@@ -1,14 +1,12 @@
 //! The nodes behind the gateway: their credentials, their failures, and servers that are not nodes.
 
-use std::process::Command;
-
 use quipu_testkit::ScriptedServer;
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::{Api, apply, put, start};
 use crate::run::network::{Network, signal};
-use crate::run::{said, text, words};
+use crate::run::text;
 
 #[test]
 fn reads_and_streams_outlive_their_node() {
@@ -53,7 +51,7 @@ fn scripted(network: &str, answer: String) -> ScriptedServer {
 #[test]
 fn configured_nodes_are_tried_with_the_gateways_own_token() {
     let network = Network::created(1);
-    let openssl = |line| said(Command::new("openssl").args(words(line)).current_dir(network.dir())).expect(0);
+    let openssl = |line| network.tool("openssl", line).expect(0);
     openssl(
         "req -x509 -newkey ed25519 -nodes -subj /CN=n -addext subjectAltName=IP:127.0.0.1 -keyout tls.key -out tls.pem",
     );

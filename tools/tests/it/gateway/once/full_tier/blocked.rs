@@ -1,6 +1,5 @@
 //! The gateway is killed while a transaction and an intent wait for a key.
 
-use quipu_genesis::ceremony::read_complete;
 use quipu_ledger::shard::{Bucket, Ring};
 
 use super::*;
@@ -11,8 +10,7 @@ use crate::run::words;
 
 /// For each shard, a key that is a tag. Its bucket is among the first that the shard would hand over.
 fn keys(network: &Network) -> [String; 2] {
-    let genesis = |name| read_complete(&network.path(name).join("genesis.toml")).unwrap();
-    let ids = ["shard1", "shard2"].map(|name| genesis(name).network_id());
+    let ids = ["shard1", "shard2"].map(|name| network.genesis(name).network_id());
     ids.map(|id| {
         let (buckets, bucket) = (Ring::new(ids.into()).buckets_of(id), |key: &String| {
             Bucket::of(key.as_bytes())

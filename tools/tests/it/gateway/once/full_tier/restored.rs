@@ -3,7 +3,7 @@
 use super::*;
 use crate::provenance::prune_below;
 use crate::run::founding::Founding;
-use crate::run::{said, words};
+use crate::run::words;
 use crate::site::{replace_file, surroundings};
 
 fn requests() -> [(&'static str, Request); 3] {
@@ -27,12 +27,7 @@ fn make_copy<T>(network: &Network, afterwards: impl Fn(&Caller) -> T) -> (Value,
     });
     assert_eq!(signatures(&gateway), before + 3);
     gateway.kill();
-    said(
-        Command::new("cp")
-            .args(words("-a gateway copy"))
-            .current_dir(network.dir()),
-    )
-    .expect(0);
+    network.copy("gateway", "copy");
     node.restart();
     gateway.restart();
     caller.send("failed", &requests[1].1).expect(422);
