@@ -1,5 +1,6 @@
 //! An upgraded chain in store format 4, as `level-1.sh` describes it: all of it opens, and a node continues from it.
 
+use quipu_fixtures::generated::names::name;
 use quipu_ledger::asset::AssetAction;
 use quipu_ledger::store::{Executor, Store};
 use serde_json::Value;
@@ -7,7 +8,7 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::copies::{export_verifies_and_imports, restore};
 use crate::fixture::{Fixture, store_format, tip};
-use crate::payments::{name, payment, submit_command};
+use crate::payments::{payment, submit_command};
 use crate::run::web::python_is_there;
 
 test_fixtures!(node_continues, quick: [f71a5ca_level_1], full: [level_1_format_1, level_1_format_2]);

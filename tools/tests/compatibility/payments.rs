@@ -5,17 +5,14 @@ use std::path::Path;
 
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key_file;
+use quipu_fixtures::fixture::signed_by;
+use quipu_fixtures::generated::names::name;
 use quipu_ledger::asset::{self, Account, Amount, AssetAction, AssetDefinition, Instruction, InstructionId, Payment};
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::policy::{Name, Owner};
-use quipu_ledger::transaction::{SignedTransaction, TRANSACTION_VERSION, TransactionBody};
+use quipu_ledger::policy::Owner;
 use quipu_node::clock;
 
 use crate::run::{quipu_json, text};
-
-pub(crate) fn name(text: &str) -> Name {
-    Name::new(text).unwrap()
-}
 
 /// Reads `MEMBER` or `MEMBER/LABEL`.
 pub(crate) fn account(text: &str) -> Account {
@@ -59,16 +56,8 @@ pub(crate) fn submit_command(dir: &Path, member: &str, id: &str, action: AssetAc
         id: name(id),
     };
     let put = Instruction { asset, action }.to_put(&cash, &id);
-    let body = TransactionBody {
-        version: TRANSACTION_VERSION,
-        network,
-        sender: key.public(),
-        nonce: rand::random(),
-        expires_at: clock::wall().plus(120_000),
-        operations: [put].into_iter().chain(guards).collect(),
-        memo: Vec::new(),
-    };
-    let signed = SignedTransaction::sign(body, &key).unwrap();
+    let operations = [put].into_iter().chain(guards).collect();
+    let signed = signed_by(&key, network, clock::wall().plus(120_000), operations);
     let (file, bytes) = (format!("{}.signed", signed.id()), signed.bytes());
     let lines = format!(
         "quipu-transactions 1 {network}\n{} {}\n",

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::generated::names::with_label;
 use crate::run::Rows as _;
 use crate::run::network::{Network, signal};
-use crate::run::{CommandOutput, assert_has, text, words};
+use crate::run::{CommandOutput, assert_has, number, text, words};
 
 impl Network {
     fn bench(&self, options: &str) -> Value {
@@ -78,10 +78,6 @@ fn account(label: &str) -> Account {
     with_label(client(), label)
 }
 
-fn count(report: &Value, name: &str) -> u64 {
-    text(&report[name]).parse().unwrap()
-}
-
 #[test]
 fn each_workload_counts_what_the_ledger_has() {
     let network = Network::up(1);
@@ -100,7 +96,7 @@ fn each_workload_counts_what_the_ledger_has() {
         drawn,
         "a saved report has the same page"
     );
-    assert_eq!((count(&put, "committed"), count(&put, "failed")), (500, 0), "{put}");
+    assert_eq!((number(&put["committed"]), number(&put["failed"])), (500, 0), "{put}");
     assert_eq!(put["reads"], Value::Null);
     let [node, client] = put["processes"].rows().as_slice() else {
         panic!("one node and the client: {put}")
@@ -131,18 +127,18 @@ fn each_workload_counts_what_the_ledger_has() {
 
     // Four accounts and 16 clients: some come too late, and each of them is counted as failed.
     let transfer = network.bench("--workload transfer --transactions 400 --clients 16 --key-count 4 --value-bytes 30");
-    let (committed, failed) = (count(&transfer, "committed"), count(&transfer, "failed"));
+    let (committed, failed) = (number(&transfer["committed"]), number(&transfer["failed"]));
     assert_eq!(committed + failed, 400, "{transfer}");
     assert!(committed > 0 && failed > 0, "{transfer}");
     assert_eq!(
         transfer["failed_by_reason"]["requirement_failed"],
         failed.to_string().as_str()
     );
-    assert_eq!(count(&transfer["reads"], "read"), 800, "two accounts each");
+    assert_eq!(number(&transfer["reads"]["read"]), 800, "two accounts each");
 
     let mixed = network.bench("--workload mixed --transactions 400 --clients 8 --key-count 100 --reads 25");
-    let read = count(&mixed["reads"], "read");
-    assert_eq!(count(&mixed, "committed") + read, 400, "{mixed}");
+    let read = number(&mixed["reads"]["read"]);
+    assert_eq!(number(&mixed["committed"]) + read, 400, "{mixed}");
     assert!((60..=140).contains(&read), "a quarter of 400 are reads: {mixed}");
     assert!(mixed["reads"]["latency_us"]["p50"].as_u64().unwrap() > 0, "{mixed}");
 }
@@ -176,11 +172,11 @@ fn payments_add_their_namespace_once_and_every_balance_is_checked() {
     let first = "--workload payments --key-count 150 --transactions 1100 --clients 64 --memory 1 --html report.html";
     let first = network.bench(first);
     assert_eq!(
-        (count(&first, "committed"), count(&first, "failed")),
+        (number(&first["committed"]), number(&first["failed"])),
         (1100, 0),
         "{first}"
     );
-    assert_eq!(count(&first["signing"], "ahead"), 1024);
+    assert_eq!(number(&first["signing"]["ahead"]), 1024);
     // None of the refused commands has upgraded the chain.
     for field in ["upgraded_chain", "added_namespace", "balances_match_payments"] {
         assert_eq!(first["payments"][field], true, "{field}: {first}");
@@ -215,7 +211,7 @@ fn each_sender_pays_from_its_own_accounts_with_random_ids() {
     let payments = "--workload payments --senders 3 --ids random --key-count 7 --keys uniform";
     let report = network.bench(&format!("{payments} --clients 8 --seconds 3600 --prepare 60"));
     assert_eq!(
-        [count(&report, "committed"), count(&report["signing"], "ahead")],
+        [number(&report["committed"]), number(&report["signing"]["ahead"])],
         [60, 60],
         "{report}"
     );
@@ -245,7 +241,7 @@ fn timed_runs_report_their_figures_and_share_a_key_space() {
 fn a_closed_loop_reports_its_rate_and_latency(network: &Network) {
     // With little memory it starts at once, instead of signing 512 MiB of transactions first.
     let report = network.ok("bench --clients 8 --seconds 1 --memory 1 --key-space shared");
-    assert!(count(&report, "committed") > 0, "{report}");
+    assert!(number(&report["committed"]) > 0, "{report}");
     for pointer in [
         "/rate",
         "/seconds",
@@ -312,13 +308,13 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
     let options = "--senders 3 --keys random --operations 5 --transactions 6 --clients 1 --key-space shared";
     let report = network.bench(options);
     assert_eq!(
-        ["committed", "senders", "operations"].map(|name| count(&report, name)),
+        ["committed", "senders", "operations"].map(|name| number(&report[name])),
         [6, 3, 5]
     );
-    let number = |pointer: &str| report.pointer(pointer).and_then(Value::as_f64).unwrap();
-    assert!((number("/puts_per_s") - 5.0 * number("/rate")).abs() < 1.0, "{report}");
+    let figure = |pointer: &str| report.pointer(pointer).and_then(Value::as_f64).unwrap();
+    assert!((figure("/puts_per_s") - 5.0 * figure("/rate")).abs() < 1.0, "{report}");
     let [per_put, per_transaction] =
-        ["put", "transaction"].map(|unit| number(&format!("/processes/0/written_per_{unit}")));
+        ["put", "transaction"].map(|unit| figure(&format!("/processes/0/written_per_{unit}")));
     assert!(
         per_put > 200.0 && (per_transaction - 5.0 * per_put).abs() < 1.0,
         "{report}"
@@ -351,7 +347,7 @@ fn senders_take_turns_and_random_keys_are_new_in_every_run() {
         let digits = key.strip_prefix("bench/shared/").unwrap();
         assert_eq!(hex::decode(digits).unwrap().len(), 16, "{key}");
         writes
-            .entry(count(&entry["version"], "height"))
+            .entry(number(&entry["version"]["height"]))
             .or_insert_with(Vec::new)
             .push(key);
     }
@@ -416,7 +412,7 @@ fn a_network_that_is_offered_far_too_much_says_busy_keeps_its_leader_and_serves_
     let report = network.bench_while(&flood, "sending for", || {
         // An open loop sends nothing again: one *busy* would show.
         let modest = network.bench(&format!("--rate 50 --seconds 2 --key {file}"));
-        assert_eq!(count(&modest, "committed"), 100, "{modest}");
+        assert_eq!(number(&modest["committed"]), 100, "{modest}");
     });
     let line = |name: &str| report.lines().find(|line| line.starts_with(name)).unwrap_or_default();
     assert!(!line("committed").starts_with("committed  0 in"), "{report}");

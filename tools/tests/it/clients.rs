@@ -57,6 +57,12 @@ fn run_client_tests(folder: &str, runner: &str, files: &str) {
     );
 }
 
+/// Runs a client's tests in its `folder`, with `QUIPU_TOPIC_DIR` and `QUIPU_TOPIC_NODE` set for this `topic`.
+fn run_suite(project: &Project, topic: &str, folder: &str, command: &str) {
+    let variables = format!("QUIPU_{topic}_DIR=$PWD QUIPU_{topic}_NODE=$URL");
+    project.run(&format!("export {variables}; cd \"$CHECKOUT/{folder}\"; {command}"));
+}
+
 /// Gives `old.balance` a record that looks like Alice's balance in EUR, before `old` gets the policy and that asset.
 /// `former.owner` likewise names Alice as the owner of `plot`.
 const FORGE_RECORDS: &str = "
@@ -80,10 +86,7 @@ fn every_client_and_example_works_with_policies_and_assets() {
     let project = Project::new(&network);
     project.run(&set_up_commands().join("\n"));
     project.run(FORGE_RECORDS);
-    let test = |folder: &str, command: &str| {
-        let variables = "QUIPU_POLICIES_DIR=$PWD QUIPU_POLICIES_NODE=$URL";
-        project.run(&format!("export {variables}; cd \"$CHECKOUT/{folder}\"; {command}"));
-    };
+    let test = |folder: &str, command: &str| run_suite(&project, "POLICIES", folder, command);
     std::thread::scope(|scope| {
         if python {
             scope.spawn(|| {
@@ -181,10 +184,7 @@ fn clients_route_keys_while_shards_are_added_and_removed() {
     let project = Project::new(&network);
     project.run("quipu --network net/shard1 namespace add land --policy owned --writers everyone");
     fs::write(project.path("vectors.json"), shard_vectors().to_string()).unwrap();
-    let test = |folder: &str, command: &str| {
-        let variables = "QUIPU_SHARDS_DIR=$PWD QUIPU_SHARDS_NODE=$URL";
-        project.run(&format!("export {variables}; cd \"$CHECKOUT/{folder}\"; {command}"));
-    };
+    let test = |folder: &str, command: &str| run_suite(&project, "SHARDS", folder, command);
     std::thread::scope(|scope| {
         let mut clients = Vec::new();
         if python_is_there() {
@@ -249,10 +249,7 @@ fn clients_declare_reads_and_name_the_rule_that_refuses() {
     let network = run::network::Network::sharded(2);
     let project = Project::new(&network);
     project.run(SET_RULES);
-    let test = |folder: &str, command: &str| {
-        let variables = "QUIPU_RULES_DIR=$PWD QUIPU_RULES_NODE=$URL";
-        project.run(&format!("export {variables}; cd \"$CHECKOUT/{folder}\"; {command}"));
-    };
+    let test = |folder: &str, command: &str| run_suite(&project, "RULES", folder, command);
     std::thread::scope(|scope| {
         if python_is_there() {
             scope.spawn(|| test(PYTHON, "python3 -B -m unittest -v test_rules"));

@@ -9,11 +9,7 @@ use crate::run::{CommandOutput, node_program, said};
 const QUIPU: &str = env!("CARGO_BIN_EXE_quipu");
 
 fn can_emulate() -> bool {
-    let can = Command::new("qemu-x86_64").arg("--version").output().is_ok();
-    if !can {
-        quipu_testkit::skip("qemu-user is not installed");
-    }
-    can
+    quipu_testkit::can_run("qemu-x86_64", &["--version"], "qemu-user is not installed")
 }
 
 fn emulate(cpu: &str, program: &Path, arguments: &[&str]) -> CommandOutput {

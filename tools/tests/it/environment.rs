@@ -103,9 +103,8 @@ fn a_lack_of_file_descriptors_is_not_a_failed_verification(network: &Network) {
 }
 
 fn an_io_error_is_not_a_failed_verification_but_a_missing_table_is(network: &Network) {
-    let traces = Command::new("strace").args(["-o", "/dev/null", "true"]).status();
-    if !traces.is_ok_and(|status| status.success()) {
-        return quipu_testkit::skip("strace cannot run");
+    if !quipu_testkit::can_run("strace", &["-o", "/dev/null", "true"], "strace cannot run") {
+        return;
     }
     let files = fs::read_dir(network.path("node1/data").canonicalize().unwrap()).unwrap();
     let mut tables: Vec<String> = files.map(|file| file.unwrap().path().display().to_string()).collect();

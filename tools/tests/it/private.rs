@@ -210,9 +210,8 @@ fn no_secret_reaches_an_error_a_temporary_file_or_another_process() {
         test.private("acme", line).expect(exit);
     }
 
-    let traces = Command::new("strace").args(["-o", "/dev/null", "true"]).status();
-    if !traces.is_ok_and(|status| status.success()) {
-        return skip("strace cannot run");
+    if !quipu_testkit::can_run("strace", &["-o", "/dev/null", "true"], "strace cannot run") {
+        return;
     }
     for (line, expected) in [
         ("put price --value-file value", 0),

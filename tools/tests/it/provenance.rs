@@ -29,12 +29,6 @@ impl Node {
         Self { network, address }
     }
 
-    /// Runs `quipu` with JSON output. `line` is split at spaces.
-    #[track_caller]
-    fn json(&self, line: &str) -> Value {
-        self.network.ok(line)
-    }
-
     /// Runs `quipu` with text output.
     #[track_caller]
     fn text(&self, line: &str) -> String {
@@ -85,14 +79,14 @@ fn columns(line: &str) -> Vec<&str> {
 /// Writes the key `parcel` between changes of the members. Returns each outcome with the origin that it must show.
 fn write_under_changing_names(node: &Node) -> Vec<(Value, Value)> {
     let write = |(change, file, name): (&str, &str, &str)| {
-        change.split("; ").for_each(|line| drop(node.json(line)));
-        let outcome = node.json(&format!("tx put parcel {name} --key {file}"));
+        change.split("; ").for_each(|line| drop(node.network.ok(line)));
+        let outcome = node.network.ok(&format!("tx put parcel {name} --key {file}"));
         let block = node.get(&format!("/v1/blocks/{}", text(&outcome["height"])));
         let sender = node.network.secret_key(file).public();
         (outcome, json!([block["time"], sender.to_string(), name, ORGANISATION]))
     };
     for file in ["a.key", "b.key", "c.key"] {
-        node.json(&format!("key generate {file}"));
+        node.network.ok(&format!("key generate {file}"));
     }
     let writes = [
         ("member add alice a.key --role writer", "a.key", "alice"),
@@ -106,7 +100,7 @@ fn write_under_changing_names(node: &Node) -> Vec<(Value, Value)> {
         ("member add alice c.key --role writer", "c.key", "alice"),
     ];
     let writes = writes.map(write).into();
-    node.json("member revoke bob");
+    node.network.ok("member revoke bob");
     writes
 }
 
@@ -114,7 +108,7 @@ fn write_under_changing_names(node: &Node) -> Vec<(Value, Value)> {
 fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
     let node = Node::up();
     let writes = write_under_changing_names(&node);
-    let history = node.json("history parcel");
+    let history = node.network.ok("history parcel");
     assert_eq!(history["entries"], node.get("/v1/history/default/parcel")["entries"]);
     let history_text = node.text("history parcel");
     let watched = node.network.run("watch --from 0 --once").expect(0).out;
@@ -122,14 +116,14 @@ fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
     let watched_text = node.text("watch --from 0 --once");
     for (index, (outcome, expected)) in writes.iter().enumerate() {
         let (id, height) = (text(&outcome["id"]), text(&outcome["height"]).parse::<usize>().unwrap());
-        let shown = node.json(&format!("tx show {id}"));
+        let shown = node.network.ok(&format!("tx show {id}"));
         assert_eq!(&origin(&shown), expected);
         assert_eq!(&origin(&history["entries"][index]), expected);
         assert_eq!(&origin(&node.get(&format!("/v1/transactions/{id}"))), expected);
         let block = node.get(&format!("/v1/blocks/{height}"));
         assert_eq!(&origin(&block["transactions"][0]), expected);
         assert_eq!(watched[height]["transaction_details"], json!([shown]));
-        let block = node.json(&format!("block show {height}"));
+        let block = node.network.ok(&format!("block show {height}"));
         assert_eq!(block["transaction_details"], json!([shown]));
 
         let time = write_time(TimeMs(text(&expected[0]).parse().unwrap()));
@@ -143,7 +137,9 @@ fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
 
     let height = |index: usize| text(&writes[index].0["height"]);
     prune_below(&node.network, height(3).parse().unwrap());
-    let pruned = node.json(&format!("tx show {} --timeout 1h", text(&writes[0].0["id"])));
+    let pruned = node
+        .network
+        .ok(&format!("tx show {} --timeout 1h", text(&writes[0].0["id"])));
     assert_eq!(origin(&pruned), json!([null, null, null, null]));
     assert_eq!(
         (&pruned["status"], &pruned["operations"]),
@@ -151,7 +147,10 @@ fn names_are_those_at_the_height_of_the_block_also_after_pruning() {
     );
     // The membership block that names this sender is below the pruned height.
     let (after, kept) = (format!("{}.0", height(2)), json!([history["entries"][3]]));
-    assert_eq!(node.json(&format!("history parcel --after {after}"))["entries"], kept);
+    assert_eq!(
+        node.network.ok(&format!("history parcel --after {after}"))["entries"],
+        kept
+    );
     let page = node.get(&format!("/v1/history/default/parcel?after={after}"));
     assert_eq!(page["entries"], kept);
 }
@@ -196,7 +195,7 @@ fn operations_are_listed_and_the_failed_one_is_named(node: &Node) {
 
     for (outcome, count) in [(&applied, 25), (&failed, 2)] {
         let id = text(&outcome["id"]);
-        let shown = node.json(&format!("tx show {id}"));
+        let shown = node.network.ok(&format!("tx show {id}"));
         let served = node.get(&format!("/v1/transactions/{id}"));
         let block = node.get(&format!("/v1/blocks/{}", text(&outcome["height"])));
         assert_eq!(shown["operations"], served["operations"]);
@@ -209,14 +208,16 @@ fn operations_are_listed_and_the_failed_one_is_named(node: &Node) {
         assert_eq!(keys[1], json!({"kind": "require", "namespace": "default", "key": "a"}));
     }
 
-    let receipt = node.json(&format!("receipt get {} --out receipt", text(&applied["id"])));
+    let receipt = node
+        .network
+        .ok(&format!("receipt get {} --out receipt", text(&applied["id"])));
     let released = json!([
         {"kind": "require", "namespace": "default", "key": "a", "condition": {"value": "secret"}},
         {"kind": "put", "namespace": "default", "key": "\x1b[2J\t0", "value": {"hex": "ff"}},
     ]);
     assert_eq!(json!(receipt["operations"].as_array().unwrap()[1..3]), released);
 
-    let entry = &node.json("history a")["entries"][0];
+    let entry = &node.network.ok("history a")["entries"][0];
     assert_eq!(entry, &node.get("/v1/history/default/a")["entries"][0]);
     let outlines = entry["operations"].as_array().unwrap();
     assert_eq!((outlines.len(), &entry["operation_count"]), (20, &json!("25")));
@@ -307,7 +308,7 @@ fn an_expensive_history_comes_in_short_pages_without_gaps(node: &Node) {
         let entries = [&first, &second].map(|page| page["entries"].as_array().unwrap().clone());
         let entries = entries.concat();
         assert!(entries.iter().map(|entry| &entry["id"]).eq(&ids));
-        assert!(node.json(&format!("history {key} --limit 1000"))["entries"] == json!(entries));
+        assert!(node.network.ok(&format!("history {key} --limit 1000"))["entries"] == json!(entries));
 
         // A limit and a height that both fall inside a later batch.
         let limited = node.get(&format!("/v1/history/default/{key}?limit=30"));

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::lie;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, assert_has, quipu, quipu_json, text};
+use crate::run::{CommandOutput, Rows as _, assert_has, quipu, quipu_json, text};
 
 /// Three nodes in a folder, and a reader in another one who has only what was handed over.
 struct Parties {
@@ -218,8 +218,7 @@ fn verify_state_proofs(parties: &Parties) {
     let values = |file: &str| {
         let proven = verify(file, &[]).expect(0).json();
         assert!(proven["signers"].as_array().unwrap().len() >= 2, "{proven}");
-        let entries = proven["entries"].as_array().unwrap().clone();
-        entries.iter().map(|entry| text(&entry["value"])).collect::<Vec<_>>()
+        proven["entries"].column("value")
     };
     assert_eq!(values("now"), ["blue"]);
     assert_eq!(values("before"), ["red"]);

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::organisations::{BOTH, Network};
 use crate::run::network::listed;
-use crate::run::text;
+use crate::run::{Rows as _, text};
 
 impl Network {
     /// Whether the holder of this key may write.
@@ -19,8 +19,7 @@ impl Network {
     /// The key that a member is listed with.
     fn key_of(&self, member: &str) -> Option<String> {
         let list = self.ok("member list");
-        let mut members = list["members"].as_array().unwrap().iter();
-        let found = members.find(|entry| entry["name"] == member)?;
+        let found = list["members"].rows().iter().find(|entry| entry["name"] == member)?;
         Some(text(&found["key"]))
     }
 }

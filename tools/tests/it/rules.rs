@@ -15,13 +15,9 @@ check = "op == 'create' && !has(new.parent) || get('default', new.parent) != nul
 message = "The parent must exist."
 "#;
 
-fn write(network: &Network, name: &str, content: impl std::fmt::Display) {
-    network.write(name, content.to_string());
-}
-
 fn write_records(network: &Network, records: impl IntoIterator<Item = Value>) {
     let lines = records.into_iter().map(|record| format!("{record}\n"));
-    write(network, "records.ndjson", String::from_iter(lines));
+    network.write("records.ndjson", String::from_iter(lines));
 }
 
 /// Asserts that a command with JSON output has exit code 6, and that its error names the rule `name` and its message.
@@ -50,7 +46,7 @@ mod full_tier {
     /// A network with [`PARENT_RULE`] and the key `root`, and the id of a transaction that the rule has refused.
     fn with_a_refusal() -> (Network, String) {
         let network = Network::up(1);
-        write(&network, "rules.toml", PARENT_RULE);
+        network.write("rules.toml", PARENT_RULE);
         network.ok("rules set rules.toml --namespace default");
         network.ok("tx put root {}");
         let id = enforces(&|line| network.run(line));

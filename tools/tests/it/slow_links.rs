@@ -34,11 +34,7 @@ fn an_answer_that_takes_seconds_to_arrive_is_waited_for() {
     let (mut site, links) = (Site::new(), Links::new());
     // Either response takes as long.
     let (count, bits_per_second) = by_tier((250, 1_250_000), (1_000, 5_000_000));
-    let quality = Quality {
-        round_trip: Duration::from_millis(50),
-        loss: 0.0,
-        bits_per_second,
-    };
+    let quality = Quality::lossless(50, bits_per_second);
     let direct = init_behind(&mut site, &links, "a", quality);
     site.found();
     site.start_all();
@@ -50,11 +46,7 @@ fn an_answer_that_takes_seconds_to_arrive_is_waited_for() {
 #[test]
 fn a_network_with_round_trips_above_the_default_election_timeout_works_with_longer_timeouts() {
     let (mut site, links) = (Site::new(), Links::new());
-    let quality = Quality {
-        round_trip: Duration::from_millis(650),
-        loss: 0.0,
-        bits_per_second: 10_000_000,
-    };
+    let quality = Quality::lossless(650, 10_000_000);
     for name in ["a", "b"] {
         init_behind(&mut site, &links, name, quality);
         site.configure(name, |config| {
@@ -71,11 +63,7 @@ fn a_network_with_round_trips_above_the_default_election_timeout_works_with_long
 #[test]
 fn blocks_that_take_seconds_to_reach_a_follower_are_sent_once() {
     let (mut site, links) = (Site::new(), Links::new());
-    let quality = Quality {
-        round_trip: Duration::from_millis(50),
-        loss: 0.0,
-        bits_per_second: 1_000_000,
-    };
+    let quality = Quality::lossless(50, 1_000_000);
     // The follower is a learner, so there can be no election, after which blocks would rightly be sent again.
     let leader = init_behind(&mut site, &links, "a", quality);
     site.found();

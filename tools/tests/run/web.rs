@@ -84,7 +84,8 @@ pub(crate) fn python_build_tools_are_there() -> bool {
     python_is_there() && python_imports("pip, hatchling, mypy")
 }
 
-fn python_imports(modules: &str) -> bool {
+/// Python, with these modules, which are separated by commas.
+pub(crate) fn python_imports(modules: &str) -> bool {
     let reason = format!("no Python 3.11 or later with {modules}");
     can_run("python3", &["-c", &format!("import {modules}")], &reason)
 }

@@ -9,7 +9,7 @@ use super::network::{Version, assert_runs, released, restart_as, start_named_net
 use super::rollback::assert_release_refuses;
 use super::upgrade::{stop_and_verify, upgrade_under_load};
 use crate::run::network::Network;
-use crate::run::{number, text};
+use crate::run::{Rows as _, number, text};
 
 /// Keys in the sharded namespace. That all are on one shard has a probability of 2^-39.
 const KEYS: usize = 40;
@@ -48,11 +48,7 @@ fn rolling_upgrade_at_level_3_with_paxos_and_archive_peers() {
     restart_as(&east, "peer3", Version::Current);
 
     let orders = east.ok("scan --namespace orders");
-    let values = orders["entries"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|entry| number(&entry["value"]));
+    let values = orders["entries"].rows().iter().map(|entry| number(&entry["value"]));
     assert_eq!(Vec::from_iter(values), [rounds; KEYS]);
     assert_eq!(
         number(&east.ok(&format!("asset balance client/alice {ASSET}"))["available"]),
@@ -115,12 +111,7 @@ fn the_released_cli_pays_and_adds_up_statements_at_level_4() {
     )
     .expect(6);
     let postings = old(&statement)["postings"].take();
-    let amounts = postings
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|posting| text(&posting["amount"]));
-    assert_eq!(Vec::from_iter(amounts), ["10", "-2", "-3", "1"]);
+    assert_eq!(postings.column("amount"), ["10", "-2", "-3", "1"]);
     assert_eq!(postings[3]["balance"], "6");
 }
 

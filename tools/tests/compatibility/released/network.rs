@@ -12,7 +12,7 @@ use crate::cluster::NODES;
 use crate::fixture::store_format;
 use crate::run::daemon::start_with;
 use crate::run::network::Network;
-use crate::run::{CommandOutput, node_program, number, said, text, words};
+use crate::run::{CommandOutput, Rows as _, node_program, number, said, text, words};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Version {
@@ -167,12 +167,7 @@ pub(super) fn make_leader(network: &Network, name: &str) -> u64 {
 /// The option that makes the CLI ask `name` first.
 pub(super) fn contact(network: &Network, name: &str) -> String {
     let list = network.ok("node list");
-    let node = list["nodes"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .find(|node| node["name"] == name)
-        .unwrap();
+    let node = list["nodes"].row("name", name);
     format!("--contact {}@{}", text(&node["key"]), text(&node["address"]))
 }
 

@@ -2,6 +2,7 @@
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::NetworkId;
+use quipu_fixtures::generated::names::put_bytes;
 use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, SYSTEM_NAMESPACE, Upgrade};
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Policy;
@@ -72,11 +73,7 @@ impl<'a> Requests<'a> {
 }
 
 fn junk(key: &str, value: &[u8]) -> Operation {
-    Operation::Put {
-        namespace: Namespace::new(SYSTEM_NAMESPACE).unwrap(),
-        key: key.into(),
-        value: value.into(),
-    }
+    put_bytes(SYSTEM_NAMESPACE, key.as_bytes(), value)
 }
 
 #[test]

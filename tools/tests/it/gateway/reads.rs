@@ -101,9 +101,9 @@ fn put(namespace: &str, key: &str, value: &str) -> Value {
 
 #[track_caller]
 fn apply(gateway: &Gateway, operations: &[Value]) -> Value {
-    let response = gateway.post("/v1/apply", &json!({"operations": operations}));
-    assert_eq!(response.status, 200, "{}", response.json());
-    response.json()
+    gateway
+        .post("/v1/apply", &json!({"operations": operations}))
+        .expect(200)
 }
 
 /// A network with something to find under most routes, and the outcome of its last transaction, a certified payment.

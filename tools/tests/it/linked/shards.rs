@@ -14,6 +14,8 @@ use quipu_ledger::range::KeyRange;
 use quipu_testkit::{by_tier, wait_until};
 use serde_json::Value;
 
+use crate::fixture::delete;
+use crate::generated::names::put_bytes;
 use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::text;
@@ -32,8 +34,7 @@ pub(super) async fn connect(network: &Network) -> Shards {
 }
 
 fn put(key: &str, value: impl Into<Vec<u8>>) -> Operation {
-    let (namespace, key, value) = (default(), key.into(), value.into());
-    Operation::Put { namespace, key, value }
+    put_bytes("default", key.as_bytes(), &value.into())
 }
 
 /// Every key with its ledger and its value.
@@ -61,10 +62,7 @@ async fn write_until(shards: &Shards, writer: usize, stop: &AtomicBool) -> BTree
         );
         let operations = match round % 5 {
             0 => vec![put(&key(0), value.clone()), put(&key(11), value)],
-            1 => vec![Operation::Delete {
-                namespace: default(),
-                key: key(3).into(),
-            }],
+            1 => vec![delete("default", &key(3))],
             _ => vec![put(&key(0), value)],
         };
         shards.apply(&operations).await.unwrap();

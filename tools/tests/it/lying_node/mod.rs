@@ -142,11 +142,8 @@ async fn a_refused_payment_is_not_certified_as_a_repetition() {
         asset(command).expect(0);
         assert_eq!(asset(command).expect(0).json()["already"], true);
     }
-    fs::write(
-        test.network.path("paid.csv"),
-        "id,from,to,amount\na,client,client/savings,1\n",
-    )
-    .unwrap();
+    test.network
+        .write("paid.csv", "id,from,to,amount\na,client,client/savings,1\n");
     for (proof, exit) in [(Proof::True, 0), (Proof::OnlyReceipts, 3)] {
         test.lie(Answer::True, proof);
         asset("import paid.csv --asset EUR").expect(exit);

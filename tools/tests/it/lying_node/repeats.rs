@@ -7,19 +7,13 @@ use quipu_ledger::block::{Block, Header};
 use quipu_node::clock::wall;
 
 use super::*;
-use crate::fixture::body_of;
 use crate::gateway::once::{bank, payment, puts, start, versions};
 use crate::run::daemon;
 
 impl Deceived {
     fn sign(&self, expires_at: TimeMs) -> SignedTransaction {
-        let body = body_of(
-            &self.ledger.key,
-            self.ledger.network(),
-            expires_at,
-            vec![put("default", "a")],
-        );
-        SignedTransaction::sign(body, &self.ledger.key).unwrap()
+        let operations = vec![put("default", "a")];
+        signed_by(&self.ledger.key, self.ledger.network(), expires_at, operations)
     }
 
     fn answer_reads(&self, answer: impl Fn(&RequestBody) -> Option<ResponseBody> + Send + 'static) {

@@ -18,9 +18,7 @@ impl DuckDb {
     /// Opens the tables, or reports the test as skipped if DuckDB is not installed.
     pub(crate) fn open(tables: &Path) -> Option<Self> {
         let probe = "import importlib.util, sys; sys.exit(importlib.util.find_spec('duckdb') is None)";
-        let found = Command::new("python3").args(["-c", probe]).status();
-        if !found.is_ok_and(|status| status.success()) {
-            quipu_testkit::skip("no Python with duckdb");
+        if !quipu_testkit::can_run("python3", &["-c", probe], "no Python with duckdb") {
             return None;
         }
         let mut python = Command::new("python3");

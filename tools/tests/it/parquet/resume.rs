@@ -142,12 +142,8 @@ fn a_directory_with_other_contents_or_another_writer_is_refused_and_left_alone()
 
 #[test]
 fn a_kill_at_any_rename_or_fsync_shows_only_whole_files_and_the_next_export_completes_them() {
-    if !Command::new("strace")
-        .args(["-o", "/dev/null", "true"])
-        .status()
-        .is_ok_and(|status| status.success())
-    {
-        return quipu_testkit::skip("no strace");
+    if !quipu_testkit::can_run("strace", &["-o", "/dev/null", "true"], "strace cannot run") {
+        return;
     }
     let dir = tempfile::tempdir().unwrap();
     let (dir, tables) = (dir.path(), dir.path().join("tables"));

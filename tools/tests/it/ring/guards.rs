@@ -10,6 +10,7 @@ use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 use quipu_ledger::membership::Membership;
 use quipu_ring::{Ledger, RemoteLedger, Ring, RingSettings};
+use quipu_testkit::files::paths;
 use quipu_testkit::wait_until;
 
 use super::consortium::{Consortium, ROOMY, column};
@@ -144,10 +145,7 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
     let error = ring.write(&second, &mut forged.as_slice()).unwrap_err().to_string();
     assert!(error.contains("block 7") && error.contains("signature"), "{error}");
     assert_eq!(Vec::from_iter(consortium.files("acme-0")), [first]);
-    assert_eq!(
-        fs::read_dir(consortium.path("peers/acme-0/incoming")).unwrap().count(),
-        0
-    );
+    assert_eq!(paths(consortium.path("peers/acme-0/incoming")).len(), 0);
 }
 
 /// A chain that ends before block 4.

@@ -4,7 +4,7 @@ use std::fs::File;
 
 use serde_json::json;
 
-use super::{PARENT_RULE, assert_has, write};
+use super::{PARENT_RULE, assert_has};
 use crate::run::network::Network;
 use crate::run::said;
 
@@ -34,7 +34,7 @@ fn eval_prints_typed_values_and_tells_its_failures_apart() {
     }
     dir.run("rules eval x --bind x=text").expect(2);
     for (length, code) in [(4096, 0), (4097, 1), (10_000, 1)] {
-        write(&dir, "input", format!("{:>length$}\n", 1));
+        dir.write("input", format!("{:>length$}\n", 1));
         said(
             dir.command(&["rules", "eval", "-"])
                 .stdin(File::open(dir.path("input")).unwrap()),
@@ -52,27 +52,23 @@ fn a_failing_test_or_an_invalid_file_stops_test_and_set() {
         test("{}", "parent"),
         test("{ parent = 'lost' }", "pass"),
     ];
-    write(&dir, "rules.toml", PARENT_RULE.to_owned() + &tests.concat());
+    dir.write("rules.toml", PARENT_RULE.to_owned() + &tests.concat());
     let out = dir.run_text("rules test rules.toml").expect(1).out;
     assert_has(&out, "FAILED  t (line 9): expected parent, but the write passes");
     assert_has(&out, "FAILED  t (line 14): expected pass, but rule 'parent' refuses");
     assert_has(&out, "get('default', new.parent)  =>  null");
     assert_has(&out, "1 rule; 1 test passed, 2 failed");
-    write(
-        &dir,
-        "other.toml",
-        format!("{PARENT_RULE}prefix = 'other'\n{}", tests[0]),
-    );
+    dir.write("other.toml", format!("{PARENT_RULE}prefix = 'other'\n{}", tests[0]));
     let output = dir.run_text("rules test other.toml").expect(0);
     assert_has(&output.out, "no rule matches");
     assert_has(&output.err, "no test expects a refusal by rule 'parent'");
     let set = "rules set rules.toml --namespace default";
     assert_eq!(dir.run(set).expect(1).error().0, "tests_failed");
 
-    write(&dir, "rules.toml", PARENT_RULE.replace("op ==", "opp =="));
+    dir.write("rules.toml", PARENT_RULE.replace("op ==", "opp =="));
     assert_has(&dir.run_text(set).expect(1).err, "rules.toml:2:10: rule 'parent'");
     for (length, code) in [(1 << 20, 0), ((1 << 20) + 1, 1)] {
-        write(&dir, "rules.toml", "[rule]".to_owned() + &"#".repeat(length - 6));
+        dir.write("rules.toml", "[rule]".to_owned() + &"#".repeat(length - 6));
         dir.run("rules test rules.toml").expect(code);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::{PARENT_RULE, assert_has, refused_by, write, write_records};
+use super::{PARENT_RULE, assert_has, refused_by, write_records};
 use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::text;
@@ -16,7 +16,7 @@ const TAGS: usize = 60;
 /// Two shards with [`PARENT_RULE`], which an interrupted `rules set` has first given to only one.
 fn sharded() -> Network {
     let network = Network::sharded(2);
-    write(&network, "rules.toml", PARENT_RULE);
+    network.write("rules.toml", PARENT_RULE);
     network.ok(&format!("{SET} --sign request"));
     for line in ["request send request", "rules show"] {
         assert_has(
@@ -68,7 +68,7 @@ fn rules_reach_every_shard_and_read_only_their_own() {
             .filter(|line| !line.ends_with("applied\n")),
     );
     assert_eq!(attempts.len(), 1 + 120);
-    write(&network, "journal", attempts.concat());
+    network.write("journal", attempts.concat());
     assert_eq!(import_families(&network, "--save journal --resume")["already"], "120");
 
     let found = refusals(&network, 2);
@@ -81,10 +81,9 @@ fn rules_reach_every_shard_and_read_only_their_own() {
     let put = |tag, parent: String| json!({"op": "put", "key": format!("{{{tag}}}a"), "value": json!({"parent": parent}).to_string()});
     for command in ["rules try", "tx apply"] {
         let run = |parent| {
-            write(
-                &network,
+            network.write(
                 "both.json",
-                json!([put(one, format!("{{{one}}}")), put(two, parent)]),
+                json!([put(one, format!("{{{one}}}")), put(two, parent)]).to_string(),
             );
             network.run(&format!("{command} both.json"))
         };
@@ -105,7 +104,7 @@ mod full_tier {
         network.ok("namespace add other --writers everyone");
         network.ok("--network shard2 rules set rules.toml --namespace other --this-shard");
         network.ok("shard init --namespace other");
-        write(&network, "none.toml", "[rule]");
+        network.write("none.toml", "[rule]");
         let diverge = || network.ok("--network shard2 rules set none.toml --namespace default --this-shard");
         diverge();
         assert_eq!(network.run("shard add").expect(6).error().0, "rules_differ");

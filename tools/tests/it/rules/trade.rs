@@ -3,7 +3,7 @@
 use quipu_testkit::by_tier;
 use serde_json::{Value, json};
 
-use super::{PARENT_RULE, assert_has, refused_by, write, write_records};
+use super::{PARENT_RULE, assert_has, refused_by, write_records};
 use crate::run::Rows as _;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, number, said, text};
@@ -45,9 +45,9 @@ fn transactions_after(network: &Network, height: u64) -> u64 {
 }
 
 fn install(network: &Network) -> u64 {
-    write(network, "trade.toml", network.run_text("rules show").expect(0).out);
+    network.write("trade.toml", network.run_text("rules show").expect(0).out);
     assert_eq!(network.ok(SET)["already"], true, "no upgrade for no rules");
-    write(network, "trade.toml", include_str!("../../../data/trade-rules.toml"));
+    network.write("trade.toml", include_str!("../../../data/trade-rules.toml"));
     network.run("rules set trade.toml --namespace trde").expect(2);
     network.run("rules set trade.toml --namespace trade.owner").expect(6);
     network.run("rules show --namespace trde").expect(4);
@@ -58,7 +58,7 @@ fn install(network: &Network) -> u64 {
     let installed = number(&network.ok("request send trade.request")["height"]);
     let shown = network.run_text("rules show --namespace trade").expect(0).out;
     shown.lines().for_each(|line| assert_has(&request, line));
-    write(network, "trade.toml", shown);
+    network.write("trade.toml", shown);
     assert_eq!(network.ok(SET)["already"], true);
     installed
 }
@@ -102,7 +102,7 @@ fn invoices(network: &Network) {
 
 fn offline_signing(network: &Network) {
     let booking = json!({"op": "put", "key": "shipment/2", "value": r#"{"status":"booked","order":"o1"}"#});
-    write(network, "book.json", json!([booking]));
+    network.write("book.json", json!([booking]).to_string());
     let (attempt, before) = ("rules try book.json --namespace trade", height(network));
     let tried = network.ok(&format!("{attempt} --key ann.key"));
     assert_eq!(
@@ -112,7 +112,7 @@ fn offline_signing(network: &Network) {
     refused_by(network.run(attempt), "booked-first");
     network.run("rules try book.json --namespace trde").expect(2);
     assert_has(&network.run_text("rules try book.json").out, "pass; no rule matches");
-    write(network, "none.toml", "[rule]");
+    network.write("none.toml", "[rule]");
     network.ok(&format!("{attempt} --rules none.toml"));
     assert_eq!(transactions_after(network, before), 0);
 
@@ -124,10 +124,9 @@ fn offline_signing(network: &Network) {
     };
     refused_by(submit("bob", "1.tx"), "booked-first");
     assert_eq!(submit("ann", "2.tx").expect(6).json()["detail"], "undeclared_read");
-    write(
-        network,
+    network.write(
         "book.json",
-        json!([booking, {"op": "require", "namespace": "orders", "key": "o1", "present": true}]),
+        json!([booking, {"op": "require", "namespace": "orders", "key": "o1", "present": true}]).to_string(),
     );
     let id = text(&submit("ann", "3.tx").expect(0).json()["id"]);
     let explained = network.ok(&format!("rules explain {id}"));
@@ -152,7 +151,7 @@ fn removal_keeps_the_history(network: &Network, installed: u64, refused: &str) {
     assert_has(&explained, "get('orders', new.order)  =>  null");
     network.run(&format!("rules explain {}", "0".repeat(64))).expect(4);
 
-    write(network, "trade.toml", format!("{PARENT_RULE}on = ['update']"));
+    network.write("trade.toml", format!("{PARENT_RULE}on = ['update']"));
     network.ok(&format!("{SET} --sign open.request"));
     assert_has(
         &network.run_text("request show open.request").err,
@@ -162,7 +161,7 @@ fn removal_keeps_the_history(network: &Network, installed: u64, refused: &str) {
 
 /// Records depend on earlier ones, so each must be declared and sent as if those were applied.
 fn imports(network: &Network) {
-    write(network, "parent.toml", PARENT_RULE);
+    network.write("parent.toml", PARENT_RULE);
     network.ok("rules set parent.toml --namespace default");
     // The full tier needs more than one batch.
     let children = by_tier(60, 600);
@@ -222,19 +221,14 @@ fn payment_limit(network: &Network) {
     asset("open client/shop").expect(0);
     asset("issue 12 --to client/shop --id first").expect(0);
     network.ok("tx put EUR 500 --namespace orders");
-    write(
-        network,
-        "cash.toml",
-        PARENT_RULE.replace("default", "defualt") + "prefix = 'a'",
-    );
+    network.write("cash.toml", PARENT_RULE.replace("default", "defualt") + "prefix = 'a'");
     let warned = network
         .run_text("rules set cash.toml --namespace cash --sign cash.request")
         .err;
     assert_has(&warned, "'defualt', which does not exist");
     assert_has(&warned, "another payment id");
     let check = "!has(new.amount) || new.amount <= get('orders', new.asset)";
-    write(
-        network,
+    network.write(
         "cash.toml",
         format!("[rule.limit]\ncheck = \"{check}\"\nmessage = 'Too much.'"),
     );
@@ -251,8 +245,7 @@ fn payment_limit(network: &Network) {
         asset(&line.replace("5.01", "5")).expect(0);
     }
     // The funds cover the second row only because the first is refused.
-    write(
-        network,
+    network.write(
         "pay.csv",
         "id,from,to,amount\na,client/shop,client,10\nb,client/shop,client,5\n",
     );
@@ -274,8 +267,7 @@ mod full_tier {
     fn a_read_that_is_always_wrong_is_declared_five_times() {
         let network = &Network::up(1);
         network.ok("namespace add trade --writers everyone");
-        write(
-            network,
+        network.write(
             "trade.toml",
             "[rule.r]\ncheck = 'raw(\"default\", string(time)) == null'\nmessage = 'm'",
         );

@@ -25,6 +25,16 @@ pub(crate) struct Quality {
     pub(crate) bits_per_second: u64,
 }
 
+impl Quality {
+    pub(crate) fn lossless(round_trip_ms: u64, bits_per_second: u64) -> Self {
+        Self {
+            round_trip: Duration::from_millis(round_trip_ms),
+            loss: 0.0,
+            bits_per_second,
+        }
+    }
+}
+
 /// Bytes that a relay was given for its node, and by its node.
 #[derive(Default)]
 struct Traffic {

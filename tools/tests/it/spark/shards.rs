@@ -7,7 +7,7 @@ use crate::packages::source;
 use crate::parquet::shards::{DEPARTURE, check_queries, check_released_queries};
 use crate::shard_copies::stopped_ledgers;
 
-fn query(session: &mut Session, name: &str, args: &Value) -> Vec<Value> {
+pub(super) fn query(session: &mut Session, name: &str, args: &Value) -> Vec<Value> {
     let sql = std::fs::read_to_string(source(&format!("tools/sql/spark/{name}.sql"))).unwrap();
     serde_json::from_value(session.ask(&json!({"sql": sql, "args": args}))).unwrap()
 }

@@ -1,6 +1,5 @@
 //! The queries in `tools/sql/spark`, compared with the state that executing the chain gives.
 
-use std::fs;
 use std::path::Path;
 
 use quipu_ledger::asset::{self, Amount, Balance, RecordKey};
@@ -13,7 +12,6 @@ use crate::audit::cases::{pay, story, write_archive};
 use crate::fixture::{delete, put};
 use crate::generated::chain::ExportedChain;
 use crate::generated::names::{ALICE, BOB, put_bytes};
-use crate::packages::source;
 use crate::run::quipu;
 
 /// Spark would read this name as a pattern.
@@ -36,18 +34,16 @@ pub(super) fn answers_as_the_state_does(session: &mut Session, dir: &Path) {
 
     let counts = session.ask(&json!({"tables": TABLES}));
     assert_eq!(counts["blocks"], blocks + 1);
-    let folders = fs::read_dir(dir.join(TABLES)).unwrap().map(Result::unwrap);
-    let mut names = folders.map(|folder| folder.file_name().into_string().unwrap());
+    let mut names = quipu_testkit::files::names(dir.join(TABLES)).into_iter();
     assert!(
         names.all(|name| name.starts_with(['_', '.']) || counts[&name].as_u64() > Some(0)),
         "{counts}"
     );
 
     let mut query = |name: &str, args: Value, columns: &[&str]| {
-        let sql = fs::read_to_string(source(&format!("tools/sql/spark/{name}.sql"))).unwrap();
-        let rows = session.ask(&json!({"sql": sql, "args": args}));
+        let rows = super::shards::query(session, name, &args);
         let pick = |row: &Value| columns.iter().map(|column| row[column].clone()).collect::<Value>();
-        Vec::from_iter(rows.as_array().unwrap().iter().map(pick))
+        Vec::from_iter(rows.iter().map(pick))
     };
     let entry = ["key", "value", "height", "position"];
     for (namespace, expected) in states {

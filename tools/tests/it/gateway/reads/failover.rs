@@ -13,14 +13,15 @@ fn reads_and_streams_outlive_their_node() {
     let network = Network::up(3);
     let (gateway, nodes) = (start(&network, ""), network.status());
     let api = Api::of(&gateway);
+    let kill_serving_node = || {
+        let serving = api.ok("/v1/status");
+        let node = nodes.iter().find(|node| node["name"] == serving["name"]);
+        signal(node.unwrap(), Signal::KILL);
+    };
     let mut events = api.watch("only=transactions", "");
     for round in 0..10 {
         if round == 5 {
-            let serving = api.ok("/v1/status");
-            signal(
-                nodes.iter().find(|node| node["name"] == serving["name"]).unwrap(),
-                Signal::KILL,
-            );
+            kill_serving_node();
         }
         let written = apply(&gateway, &[put("default", "key", &round.to_string())]);
         let block = api.ok(&format!("/v1/blocks/{}", text(&written["height"])));
@@ -28,11 +29,7 @@ fn reads_and_streams_outlive_their_node() {
         assert_eq!(api.ok("/v1/state/default/key")["value"], round.to_string());
         assert_eq!(events.next().unwrap().1["id"], written["id"]);
     }
-    let serving = api.ok("/v1/status");
-    signal(
-        nodes.iter().find(|node| node["name"] == serving["name"]).unwrap(),
-        Signal::KILL,
-    );
+    kill_serving_node();
     // The last node has no leader, and the gateway has not seen this namespace yet.
     assert_eq!(api.ok("/v1/state/other?consistency=local")["entries"], json!([]));
     network.down();

@@ -9,6 +9,7 @@ use rustix::process::Signal;
 use super::{Api, apply, populated, put, start};
 use crate::gateway::{Gateway, private, two_shards};
 use crate::run::network::{Network, signal};
+use crate::run::web::python_imports;
 use crate::run::{said, text};
 use crate::site::{replace_file, surroundings};
 
@@ -55,16 +56,11 @@ fn fuzz(api: &Api, names: &str, phases: &str) {
     assert!(output.status.success() && report.contains(" passed"));
 }
 
-fn has_schemathesis() -> bool {
-    let probe = Command::new("python3").args(["-c", "import schemathesis"]).output();
-    probe.is_ok_and(|output| output.status.success())
-}
-
 #[test]
 #[ignore = "sends hundreds of requests"]
 fn schemathesis_finds_no_server_error_in_the_private_routes() {
-    if !has_schemathesis() {
-        return quipu_testkit::skip("no Python with schemathesis");
+    if !python_imports("schemathesis") {
+        return;
     }
     let (_network, gateway) = private::start();
     let (api, phases) = (Api::of(&gateway), "examples,coverage,fuzzing --include-tag private");
@@ -83,8 +79,8 @@ fn schemathesis_finds_no_server_error_in_the_private_routes() {
 #[test]
 #[ignore = "takes minutes"]
 fn schemathesis_finds_no_server_error() {
-    if !has_schemathesis() {
-        return quipu_testkit::skip("no Python with schemathesis");
+    if !python_imports("schemathesis") {
+        return;
     }
     let (network, gateway, _) = populated();
     let mixed = apply(&gateway, &[put("default", "key", "new"), put("land", "key", "new")]);
