@@ -75,7 +75,9 @@ async fn an_earlier_payment_in_a_block_that_a_node_withholds_is_not_certified() 
     let network = bank(1);
     network.down();
     let test = Deceived::start(network, &["node1"]);
-    let ((_gateway, caller), mut request) = (start(&test.network, "gateway", &[]), payment(1));
+    // The last request waits out this timeout. The others are repeated if it ends them.
+    let (_gateway, caller) = start(&test.network, "gateway", &["--timeout", "3s"]);
+    let mut request = payment(1);
     request.1["id"] = "a".into();
     let first = caller.send("first", &request).expect(200);
     let paid_at = Height(first["height"].as_str().unwrap().parse().unwrap());
