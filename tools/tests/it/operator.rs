@@ -54,14 +54,13 @@ fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
         .into_iter()
         .find(|node| *node != leader)
         .unwrap();
-    assert_eq!(
-        verdicts(&examined(&network, other, 0), "peer")
-            .iter()
-            .filter(|verdict| **verdict != "fine")
-            .count(),
-        1
-    );
-    let stopped = examined(&network, &leader, 0);
+    // Both wait for the killed node, so they run at the same time.
+    let (running, stopped) = std::thread::scope(|scope| {
+        let stopped = scope.spawn(|| examined(&network, &leader, 0));
+        (examined(&network, other, 0), stopped.join().unwrap())
+    });
+    let peers = verdicts(&running, "peer");
+    assert_eq!(peers.iter().filter(|verdict| **verdict != "fine").count(), 1);
     assert_eq!(verdicts(&stopped, "this node"), ["doubtful"], "{stopped:?}");
     assert_eq!(verdicts(&stopped, "store"), ["fine"], "{stopped:?}");
 
