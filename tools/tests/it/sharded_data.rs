@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::process::Stdio;
 use std::time::Duration;
 
+use quipu_client::Draft;
 use quipu_client::linked::{Ledger, Ledgers, Phase};
 use quipu_crypto::id::TimeMs;
 use quipu_ledger::asset::RecordKey;
@@ -386,6 +387,15 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
                 assert_has(&failed.err, "quipu relay");
             });
         }
+        // A writer waits with reads, so its first transaction is still its last one at the timeout.
+        let writer = other.client.writer(&other.key, other.network(), Duration::from_secs(4));
+        let first = writer.sign(stored.to_vec()).unwrap();
+        let sending = writer.send(Draft::signed(first.clone(), true).replaceable(stored.len()));
+        let last = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(sending)).unwrap();
+        assert_eq!(
+            (last.transaction, last.detail),
+            (first, Some(quipu_ledger::policy::Detail::Locked))
+        );
     });
 
     let mut waiting = net.plain(&["tx", "put", far, "after", "--save", "after.tx"]);

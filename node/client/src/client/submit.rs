@@ -129,7 +129,13 @@ impl Client {
         loop {
             match Box::pin(self.reader(backoff.remaining()).lookup(id, expires_at)).await {
                 Ok(Lookup::Executed(status)) => return Ok(status),
-                Ok(Lookup::Never { .. }) => return Err(SendError::Rejected(signed.clone(), rejection)),
+                // Otherwise a node that lies could turn an unknown outcome into a refusal of the operations.
+                Ok(Lookup::Never { .. })
+                    if matches!(rejection, Rejection::Expired { .. })
+                        || signed.body().expires_at <= self.expected_block_time() =>
+                {
+                    return Err(SendError::Rejected(signed.clone(), rejection));
+                }
                 Err(ReadError::Client(error @ ClientError::Refused { .. })) => {
                     return Err(unresolved(Some(Box::new(error))));
                 }

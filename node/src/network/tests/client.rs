@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use quipu_client::protocol::{
     CloseCode, ExtendedRequestBody, Rejection, RequestBody, ResponseBody, TransactionStatus, Unavailable,
 };
-use quipu_client::{Client, ClientError, ClientSettings, Endpoint};
+use quipu_client::{Client, ClientError, ClientSettings, Endpoint, SendError};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
@@ -322,6 +322,26 @@ async fn a_submission_is_repeated_until_its_fate_is_known() {
     let client = client(&[&one, &two]);
     connect(&client, &one).await;
     assert_eq!(client.submit(&transaction(), LONG).await.unwrap(), executed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rejection_after_a_possible_acceptance_counts_only_once_the_transaction_has_expired() {
+    for (expires_at, is_final, timeout) in [(1, true, LONG), (u64::MAX, false, Duration::from_secs(1))] {
+        let answers = vec![
+            ResponseBody::Unavailable(Unavailable::NoLeader),
+            ResponseBody::Rejected(Rejection::UnknownMember),
+            ResponseBody::Never { height: Height(9) },
+        ];
+        let (liar, mut body) = (scripted(1, answers), transaction().body().clone());
+        body.expires_at = TimeMs(expires_at);
+        let (client, signed) = (client(&[&liar]), SignedTransaction::sign(body, &key(MEMBER)).unwrap());
+        connect(&client, &liar).await;
+        let expected = match is_final {
+            true => SendError::Rejected(signed.clone(), Rejection::UnknownMember),
+            false => SendError::Unresolved(signed.clone(), None),
+        };
+        assert_eq!(client.submit_until_final(&signed, true, timeout).await, Err(expected));
+    }
 }
 
 fn led_by(leader: Slot) -> ResponseBody {

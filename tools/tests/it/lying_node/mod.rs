@@ -148,6 +148,11 @@ async fn a_refused_payment_is_not_certified_as_a_repetition() {
         test.lie(Answer::True, proof);
         asset("import paid.csv --asset EUR").expect(exit);
     }
+    // A payment that was made is not signed again, even if its repetition fails at a lock.
+    test.lie(LOCKED, Proof::True);
+    test.network
+        .ok("asset issue 1 --to client/savings --id a --asset EUR --namespace cash");
+    test.assert_signed_once();
     test.lie(Answer::Repeated, Proof::True);
     asset("issue 100 --to client/savings --id a --asset EUR").expect(3);
 }

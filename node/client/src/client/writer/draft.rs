@@ -43,6 +43,7 @@ impl Draft {
     }
 
     /// A transaction that is sent as it is, and never replaced. `is_new` means that it has never been sent.
+    /// The writer's journal does not record it.
     #[must_use]
     pub fn signed(transaction: SignedTransaction, is_new: bool) -> Self {
         let given = transaction.body().operations.len();

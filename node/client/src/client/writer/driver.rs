@@ -8,9 +8,10 @@ use quipu_ledger::transaction::SignedTransaction;
 use super::decision::{Failure, Part, Remedy, Retries, Step};
 use super::draft::Content;
 use crate::backoff::Backoff;
+use crate::client::record_in;
 use crate::protocol::TransactionStatus;
 use crate::rules::{RuleRefusal, RulesError};
-use crate::{Claimed, ClientError, Draft, FailureCheck, Note, ProofError, ReadError, SendError, Writer};
+use crate::{Claimed, ClientError, Draft, FailureCheck, Note, ProofError, ReadError, SendError, SignedWrite, Writer};
 
 /// The last transaction of a write. It is in the chain, with any outcome.
 #[derive(Clone, Debug)]
@@ -185,10 +186,18 @@ impl Writer {
             }
             Err(_) => {}
         }
+        let are_rules_outdated = failed.detail.is_some() && failed.failure().has_outdated_reads();
+        if are_rules_outdated {
+            self.client.forget_rules();
+        }
         let mut proof = None;
         failed.ending = loop {
             match progress.retries.decide(failed.failure(), proof) {
                 Step::Done => break Ending::Final,
+                // The ledger checks locks before ids, so a repeated payment can fail at a lock. It needs no remedy.
+                Step::Prove if matches!(self.find_earlier(failed.own_operations()).await, Ok(Some(_))) => {
+                    break Ending::Final;
+                }
                 Step::Prove => proof = Some(self.prove(failed, progress).await),
                 Step::Applied(version) => {
                     (failed.status.outcome, failed.status.version) = (Outcome::Applied, version);
@@ -203,10 +212,6 @@ impl Writer {
                     }
                     if progress.retries.is_replayable {
                         return self.successor(failed).await.map(Some);
-                    }
-                    let are_rules_outdated = remedy == Remedy::DeclareAgain && failed.detail.is_some();
-                    if are_rules_outdated {
-                        self.client.forget_rules();
                     }
                     let draft = self.draft(failed.own_operations()).await?;
                     match draft.undeclarable {
@@ -265,6 +270,8 @@ impl Writer {
         let (mut body, id) = (failed.transaction.body().clone(), failed.transaction.id());
         body.operations = failed.inverted();
         body.nonce = *id.0.as_bytes().first_chunk().expect("a hash is longer than a nonce");
-        Ok(Draft::signed(self.sign_body(body).await?, failed.is_new).replaceable(failed.given))
+        let signed = self.sign_body(body).await?;
+        record_in(self.journal.as_ref(), SignedWrite::Transaction(signed.clone())).await?;
+        Ok(Draft::signed(signed, failed.is_new).replaceable(failed.given))
     }
 }

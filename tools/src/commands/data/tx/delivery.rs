@@ -188,7 +188,9 @@ impl ShardRouter {
         let Target {
             ledger, start_height, ..
         } = &*self.target(network).await?;
-        if delivery.detail == Some(Detail::WrongShard) && self.journal.is_some() {
+        if (&delivery.ending, delivery.detail) == (&Ending::Unproven, Some(Detail::WrongShard))
+            && self.journal.is_some()
+        {
             // A resumed import may get the receipt and send the record again, so its outcome is not final.
             return Err(LinkedError::NotCertified(ledger.name.clone()).into());
         }
@@ -212,6 +214,9 @@ impl ShardRouter {
         reads: &[Operation],
     ) -> Result<Delivery, Undelivered> {
         let (network, given) = (saved.map_or(routed, |attempt| attempt.network), stored.len());
+        if let Some(failure) = self.down.lock().await.get(&network) {
+            return Err(failure.clone().into());
+        }
         let Target { ledger, writer, .. } = &*self.target(network).await?;
         let draft = match saved {
             Some(attempt) => Draft::signed(attempt.sign(stored, ledger, writer).await?, false).replaceable(given),
@@ -233,9 +238,6 @@ impl ShardRouter {
 
     /// Fails if the shard does not respond, so that nothing is signed that would expire while it is down.
     async fn target(&self, network: NetworkId) -> Result<Arc<Target>, CliError> {
-        if let Some(failure) = self.down.lock().await.get(&network) {
-            return Err(failure.clone());
-        }
         let connection = Arc::clone(self.targets.lock().await.entry(network).or_default());
         connection.get_or_init(|| Box::pin(self.connect(network))).await.clone()
     }
