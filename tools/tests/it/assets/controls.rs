@@ -19,11 +19,11 @@ fn check_that_a_transfer_is_no_earlier_issue(bank: &Bank) {
     bank.ok("asset open bob/mint EUR! --key bob.key");
     bank.ok("asset set-issuer bob/mint EUR! --key mint.key");
     bank.ok("asset accept-issuer EUR! --key bob.key");
-    bank.refuses(
-        "asset issue 5 --to alice --id n1 EUR! --key bob.key",
-        "id_used",
-        "from bob to alice",
-    );
+    // An online command reads the issuer, whatever the options for --offline say.
+    for stated in ["", " --issuer mint --decimals 2 --save stated --wait certified"] {
+        let issue = format!("asset issue 5 --to alice --id n1 EUR! --key bob.key{stated}");
+        bank.refuses(&issue, "id_used", "from bob to alice");
+    }
 }
 
 fn check_consent(bank: &Bank) {

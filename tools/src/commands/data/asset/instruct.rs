@@ -376,7 +376,8 @@ impl InstructionCommand {
         let session = sending.open(global)?;
         session.run(async {
             let mut context = context_for(&session, sending).await?;
-            if let Some((asset, stated)) = self.stated_asset() {
+            // These options require --offline, but clap waives that if --wait is given.
+            if let Some((asset, stated)) = sending.offline_file().and(self.stated_asset()) {
                 stated.assume(&mut context, &args.namespace, asset)?;
             }
             let mut planned = UserPlan::new(context);
