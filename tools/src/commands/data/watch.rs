@@ -24,6 +24,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many blocks are requested at once. On a slow link, all of them must arrive within the timeout of a request.
 const BLOCKS_IN_FLIGHT: usize = 4;
+/// The pause after a node has not had the next block.
+const LAG_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout of the search for a node that follows the chain.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -58,7 +60,8 @@ impl Watch {
 
     async fn follow(&self, session: &Session, retry_timeout: Duration, output: Output) -> Result<(), CliError> {
         let reader = session.client.reader(REQUEST_TIMEOUT.min(retry_timeout));
-        let last_height = async || retry(retry_timeout, async || reader.height(Consistency::Local).await).await;
+        let height = async || reader.height(Consistency::Local).await;
+        let last_height = async || retry(Backoff::new(retry_timeout), height().await, &height).await;
         let mut fetcher = OriginFetcher::new(session, retry_timeout);
         // A node that is cut off from the majority would report a wrong end of the chain.
         let check_timeout = CHECK_TIMEOUT.min(retry_timeout);
@@ -83,15 +86,16 @@ impl Watch {
             }
             let last = end.and_then(Height::previous).map_or(last, |wanted| wanted.min(last));
             let mut blocks = reader.blocks(next..=last).with_window(BLOCKS_IN_FLIGHT);
-            while let Some(mut fetched) = blocks.next().await {
-                if fetched.is_err() {
-                    fetched = retry(retry_timeout, async || reader.block(next).await).await;
-                }
-                // After a failover, the responding node may lag.
-                if let Err(ReadError::NotExecuted { .. }) = fetched {
-                    break;
-                }
-                let recorded = fetched?;
+            loop {
+                // The stream has already asked for the block, so its time counts as the first attempt.
+                let backoff = Backoff::new(retry_timeout);
+                let Some(fetched) = blocks.next().await else { break };
+                let recorded = match retry(backoff, fetched, async || reader.block(next).await).await {
+                    // After a failover, the responding node may lag.
+                    Err(ReadError::NotExecuted { executed, .. }) if self.once && executed < next => return Ok(()),
+                    Err(ReadError::NotExecuted { .. }) => break tokio::time::sleep(LAG_PAUSE).await,
+                    fetched => fetched?,
+                };
                 let origins = fetcher.of_block(recorded.block()).await?;
                 if output.is_json() {
                     output.line(detailed_json(&recorded, &origins))
@@ -107,14 +111,19 @@ impl Watch {
     }
 }
 
-/// Repeats `read` for up to `timeout` while the network is unavailable.
-async fn retry<T>(timeout: Duration, read: impl AsyncFn() -> Result<T, ReadError>) -> Result<T, ReadError> {
-    let mut backoff = Backoff::new(timeout);
+/// Repeats `read` after its `first` result while the network is unavailable, until `backoff` times out.
+async fn retry<T>(
+    mut backoff: Backoff,
+    first: Result<T, ReadError>,
+    read: impl AsyncFn() -> Result<T, ReadError>,
+) -> Result<T, ReadError> {
+    let mut result = first;
     loop {
-        match read().await {
+        match result {
             Err(error) if CliError::from(error.clone()).exit == ExitKind::Unavailable && backoff.wait().await => {}
             result => return result,
         }
+        result = read().await;
     }
 }
 
@@ -127,7 +136,7 @@ async fn wait_for_block(session: &Session, next: Height) -> bool {
     let has_block = reader.await_block(after).await.is_ok_and(|last| last >= next);
     // Pause to avoid a busy loop if a lagging node responds immediately or the request fails. The caller retries.
     if !has_block {
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::sleep(LAG_PAUSE).await;
     }
     has_block
 }
