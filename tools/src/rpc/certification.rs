@@ -91,18 +91,17 @@ pub(crate) async fn request_certified(
 }
 
 /// Requests the receipt of the transaction `id`, or the proof for `MEMBERSHIP_PROOF`, like [`request_certified`].
+/// `absent` gives the error if the transaction is in no block up to a height. Without it, the transaction must exist.
 pub(crate) async fn request_receipt(
     session: &Session,
     (id, newest, since): (TransactionId, bool, Option<Height>),
     timeout: Duration,
     subject: &str,
+    absent: Option<&dyn Fn(Height) -> CliError>,
 ) -> Result<Vec<u8>, CliError> {
     match request_certified(session, RequestBody::Prove { id, newest, since }, timeout, subject).await? {
         ResponseBody::Proof { receipt } => Ok(receipt.into_vec()),
-        ResponseBody::NotFound { height } => {
-            let text = format!("{subject} is not in any block up to {height}");
-            Err(CliError::not_found(text).hint("`quipu tx show` shows whether it can still be executed"))
-        }
+        ResponseBody::NotFound { height } if let Some(absent) = absent => Err(absent(height)),
         other => Err(unexpected_response(&other)),
     }
 }

@@ -78,6 +78,7 @@ async fn certified_membership(session: &Session, ledger: &Ledger, output: Output
         (MEMBERSHIP_PROOF, true, None),
         ledger.timeout,
         "the membership",
+        None,
     )
     .await?;
     let proof: Certification = codec::decode(&bytes, MAX_RECEIPT_BYTES).map_err(|error| invalid(&error))?;

@@ -129,8 +129,12 @@ impl Get {
             (id, newest, self.trust.map(|(height, _)| height)),
             format!("transaction {id}"),
         );
+        let absent = |height| {
+            let text = format!("{subject} is not in any block up to {height}");
+            CliError::not_found(text).hint("`quipu tx show` shows whether it can still be executed")
+        };
         let fetch = async |timeout| {
-            let bytes = certification::request_receipt(session, wanted, timeout, &subject).await?;
+            let bytes = certification::request_receipt(session, wanted, timeout, &subject, Some(&absent)).await?;
             let policy = certification::verify_policy(self.trust, self.max_age);
             verify(bytes, id, &session.genesis.block(), &policy)
         };

@@ -213,7 +213,7 @@ async fn fetch_receipt(
         home.deciding_transaction(intent.id()).await?.ok_or_else(invalid)?,
     );
     session.require_certificates()?;
-    let bytes = request_receipt(&session, (id, false, None), home.timeout, "the decision").await?;
+    let bytes = request_receipt(&session, (id, false, None), home.timeout, "the decision", None).await?;
     let receipt = Receipt::decode(&bytes).map_err(|_| invalid())?;
     let proven = receipt
         .verify(&home.genesis.block(), &VerifyPolicy::default())
