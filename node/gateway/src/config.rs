@@ -261,7 +261,13 @@ fn describe_without_values(error: &toml::de::Error, text: &str) -> String {
         (None, Some((start, _)), Some((_, end))) => format!("{start}{end}"),
         _ => message.clone(),
     };
-    message.extend(position.probable_cause().map(|cause| format!("; {cause}")));
+    let is_syntax_error = text.parse::<toml::Table>().is_err();
+    message.extend(
+        position
+            .probable_cause()
+            .filter(|_| is_syntax_error)
+            .map(|cause| format!("; {cause}")),
+    );
     format!("line {}: {message}", position.line)
 }
 
