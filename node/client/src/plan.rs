@@ -3,13 +3,13 @@
 //!
 //! A [`Step`] names accounts, amounts and holds in text. Build one from a [`Draft`], or parse the JSON of `tx apply`
 //! with [`parse_file`] or [`parse_operation`]. A [`Plan`] looks up what the steps leave out, and appends each guard once.
-//! A *guard* is a condition that fails the transaction if an asset is not as the plan assumed. The plan sends nothing,
+//! A *guard* is a condition that fails the transaction if an asset is not as the plan assumed. Planning sends no write,
 //! and checks neither ownership nor funds: the ledger refuses, and a [`Refusal`] explains why.
 //!
 //! ```no_run
-//! use crate::ledger::operation::Namespace;
-//! use crate::linked::Ledger;
-//! use crate::plan::{AssetContext, Plan, parse_file};
+//! use quipu_client::ledger::operation::Namespace;
+//! use quipu_client::linked::Ledger;
+//! use quipu_client::plan::{AssetContext, Plan, parse_file};
 //!
 //! async fn pay(ledger: &Ledger) -> Result<(), Box<dyn std::error::Error>> {
 //!     let json = br#"[{"op": "transfer", "asset": "EUR", "to": "bob", "amount": "12.50", "id": "invoice-7"}]"#;

@@ -10,7 +10,8 @@ use quipu_ledger::policy::{Detail, Name};
 
 use crate::client::ReadError;
 
-/// Why a step has no plan. Nothing has been sent.
+/// Why a step has no plan, or why the ledger could not be asked about it. The call that returns it has paid nothing,
+/// but an earlier one with the same ids may have.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {

@@ -42,7 +42,7 @@ impl<'p> Refusal<'p> {
 
     /// Reads the accounts concerned, and returns the cause and a hint, which may be empty. `None` if a read fails, or
     /// if there is nothing to add to the detail.
-    pub async fn explain(&self, context: &mut AssetContext) -> Option<Explanation> {
+    pub async fn explain(&self, context: &mut AssetContext) -> Option<(String, String)> {
         let Prepared {
             namespace,
             id,
