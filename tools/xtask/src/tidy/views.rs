@@ -10,7 +10,7 @@ const UNTYPED: &str = "
     audit/verify/compare audit/verify/intents bench/report bench/resources bench/stats copy/archive/create
     copy/archive/list copy/archive/status copy/export copy/export/ndjson copy/export/tables copy/import
     data/asset/import data/asset/list data/asset/plan data/asset/repeat data/get data/history data/owner data/scan
-    data/tx/import/report data/tx/pipeline data/tx/send data/tx/send/routing data/tx/show data/tx/wait devnet/peers
+    data/tx/import/report data/tx/pipeline data/tx/send data/tx/send/routing data/tx/show data/tx/wait
     devnet/status governance/genesis governance/genesis/new governance/genesis/organisation governance/genesis/show
     governance/key governance/member governance/namespace governance/node governance/organisation governance/parameter
     governance/reconfigure governance/reconfigure/actions governance/reconfigure/summary governance/request
