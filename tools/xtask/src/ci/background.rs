@@ -37,7 +37,7 @@ impl Suite<'_> {
             ]
         } else {
             // Clippy is the quick tier's compiler, so examples and benchmarks are built to lint them.
-            let build = self.compile("build", "--all-targets --keep-going --timings");
+            let build = self.compile("build", "--tests --benches --examples --keep-going --timings");
             vec![("build of the tests, with the Rust lints", build)]
         };
         let examples = self.compile("test", "--doc --no-fail-fast");

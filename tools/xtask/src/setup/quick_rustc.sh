@@ -34,7 +34,14 @@ case ${CARGO_PKG_NAME-}:$kind in
 esac
 # Level 0 would turn debug assertions on.
 set -- "$@" $options -Cdebug-assertions=off
+# Tests start the programs thousands of times, and a position-independent one is relocated at each start.
+[ $kind = library ] || set -- "$@" -Crelocation-model=static
 
+# Most libraries and the programs are compiled again with their unit tests, and that build lints the same code.
+case $CARGO_PKG_NAME:$kind:${CARGO_BIN_NAME-} in
+    quipu-testkit:* | quipu-fixtures:*) ;;
+    quipu-*:library:* | quipu-*:*:quipu*) case " $* " in *" --test "*) ;; *) exec "$@" ;; esac ;;
+esac
 # Clippy is rustc with more lints. A run of its own would parse and type-check every crate a second time.
 case $0 in *.clippy) exec clippy-driver "$@" --cap-lints=warn ;; esac
 exec "$@"
