@@ -74,6 +74,59 @@ mod full_tier {
             nemesis.change_engines(EngineKind::Raft);
         });
     }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
+        let seed = seed();
+        let mut random = SimRng::new(seed);
+        let mut lab = Lab::start(5, seed);
+        if lab.clocks.is_none() {
+            return;
+        }
+        let looker = lab.looker();
+        lab.wait_for_leader(&looker);
+        let load = Load::start(&lab, &mut random, &LOAD);
+        for ahead_ms in [3_500, -8_000, -3_500, 8_000] {
+            let leader = lab.wait_for_leader(&looker);
+            let wrong = (leader + 1) % 5;
+            lab.clocks.as_ref().unwrap().set(wrong, ahead_ms);
+            lab.wait_for_status(&looker, wrong, "told that its clock is wrong", |status| {
+                status.clock.wrong && (status.clock.ahead_ms - ahead_ms).abs() < 1_000
+            });
+            let mut leader = lab.wait_for_leader(&looker);
+            if leader == wrong {
+                // Elected in the moment before it was told; the others just must not elect it again.
+                lab.kill(wrong);
+                lab.launch(wrong);
+                leader = lab.wait_for_leader(&looker);
+            }
+            let before = load.shared.acknowledged.load(Ordering::Relaxed);
+            lab.kill(leader);
+            let begin = Instant::now();
+            lab.processes
+                .wait_until("the others go on, and for several election timeouts", || {
+                    assert_ne!(lab.leader(&looker), Some(wrong), "its clock is {ahead_ms} ms ahead");
+                    load.shared.acknowledged.load(Ordering::Relaxed) >= before + 50 && begin.elapsed().as_secs() >= 2
+                });
+            lab.heal();
+            lab.wait_for_status(&looker, wrong, "told that its clock is right again", |status| {
+                !status.clock.wrong
+            });
+        }
+        // A leader whose clock jumps ahead: its blocks are refused, and another leads.
+        let leader = lab.wait_for_leader(&looker);
+        lab.clocks.as_ref().unwrap().set(leader, 9_000);
+        lab.processes.wait_until("another node leads", || {
+            lab.leader(&looker).is_some_and(|now| now != leader)
+        });
+        load.wait_for_writes(&lab, 50);
+        lab.heal();
+        lab.wait_for_status(&looker, leader, "told that its clock is right again", |status| {
+            !status.clock.wrong
+        });
+        end(&mut lab, load, &looker, Ok(()));
+    }
 }
 
 /// How long to inject random faults.
@@ -228,62 +281,6 @@ fn quantiles(what: &str, mut times: Vec<Duration>) -> Duration {
         times.len()
     );
     *times.last().unwrap()
-}
-
-#[test]
-fn a_node_whose_clock_is_wrong_does_not_lead_and_the_others_go_on() {
-    let seed = seed();
-    let mut random = SimRng::new(seed);
-    let mut lab = Lab::start(5, seed);
-    if lab.clocks.is_none() {
-        return;
-    }
-    let looker = lab.looker();
-    lab.wait_for_leader(&looker);
-    let habits = Habits {
-        pause_ms: by_tier(12 * LOAD.pause_ms, LOAD.pause_ms),
-        ..LOAD
-    };
-    let load = Load::start(&lab, &mut random, &habits);
-    for ahead_ms in quipu_testkit::sample([3_500, -8_000, -3_500, 8_000], 2) {
-        let leader = lab.wait_for_leader(&looker);
-        let wrong = (leader + 1) % 5;
-        lab.clocks.as_ref().unwrap().set(wrong, ahead_ms);
-        lab.wait_for_status(&looker, wrong, "told that its clock is wrong", |status| {
-            status.clock.wrong && (status.clock.ahead_ms - ahead_ms).abs() < 1_000
-        });
-        let mut leader = lab.wait_for_leader(&looker);
-        if leader == wrong {
-            // Elected in the moment before it was told; the others just must not elect it again.
-            lab.kill(wrong);
-            lab.launch(wrong);
-            leader = lab.wait_for_leader(&looker);
-        }
-        let before = load.shared.acknowledged.load(Ordering::Relaxed);
-        lab.kill(leader);
-        let begin = Instant::now();
-        lab.processes
-            .wait_until("the others go on, and for several election timeouts", || {
-                assert_ne!(lab.leader(&looker), Some(wrong), "its clock is {ahead_ms} ms ahead");
-                load.shared.acknowledged.load(Ordering::Relaxed) >= before + 50 && begin.elapsed().as_secs() >= 2
-            });
-        lab.heal();
-        lab.wait_for_status(&looker, wrong, "told that its clock is right again", |status| {
-            !status.clock.wrong
-        });
-    }
-    // A leader whose clock jumps ahead: its blocks are refused, and another leads.
-    let leader = lab.wait_for_leader(&looker);
-    lab.clocks.as_ref().unwrap().set(leader, 9_000);
-    lab.processes.wait_until("another node leads", || {
-        lab.leader(&looker).is_some_and(|now| now != leader)
-    });
-    load.wait_for_writes(&lab, 50);
-    lab.heal();
-    lab.wait_for_status(&looker, leader, "told that its clock is right again", |status| {
-        !status.clock.wrong
-    });
-    end(&mut lab, load, &looker, Ok(()));
 }
 
 /// Holds what was seen against the chain of the first node; that the others have the same is compared elsewhere.

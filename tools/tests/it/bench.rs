@@ -397,26 +397,31 @@ fn an_open_loop_shows_that_the_node_stood_still(network: &Network) {
     assert!(value("max ") > 700_000, "{report}");
 }
 
-/// How much it bears is for a quiet machine to measure; here, that it bears it.
-#[test]
-fn a_network_that_is_offered_far_too_much_says_busy_keeps_its_leader_and_serves_others() {
-    let network = Network::up(3);
-    let file = network.path("modest.key");
-    let file = file.to_str().unwrap();
-    let key = network.quipu(&["key", "generate", file]).expect(0).json();
-    network.ok(&format!("member add modest {} --role writer", text(&key["public"])));
-    let leader = network.leader();
-    // The quick tier's nodes are not optimised, so less load is already several times what they can take.
-    let rate = by_tier(20_000, 40_000);
-    let flood = format!("--rate {rate} --clients 50000 --connections 8 --seconds 8");
-    let report = network.bench_while(&flood, "sending for", || {
-        // An open loop sends nothing again: one *busy* would show.
-        let modest = network.bench(&format!("--rate 50 --seconds 2 --key {file}"));
-        assert_eq!(number(&modest["committed"]), 100, "{modest}");
-    });
-    let line = |name: &str| report.lines().find(|line| line.starts_with(name)).unwrap_or_default();
-    assert!(!line("committed").starts_with("committed  0 in"), "{report}");
-    assert!(line("committed").contains(" 0 failed"), "{report}");
-    assert!(line("rejected").ends_with(" busy"), "{report}");
-    assert_eq!(network.leader(), leader);
+mod full_tier {
+    use super::*;
+
+    /// How much it bears is for a quiet machine to measure; here, that it bears it.
+    #[test]
+    #[ignore = "full tier"]
+    fn a_network_that_is_offered_far_too_much_says_busy_keeps_its_leader_and_serves_others() {
+        let network = Network::up(3);
+        let file = network.path("modest.key");
+        let file = file.to_str().unwrap();
+        let key = network.quipu(&["key", "generate", file]).expect(0).json();
+        network.ok(&format!("member add modest {} --role writer", text(&key["public"])));
+        let leader = network.leader();
+        // The quick tier's nodes are not optimised, so less load is already several times what they can take.
+        let rate = by_tier(20_000, 40_000);
+        let flood = format!("--rate {rate} --clients 50000 --connections 8 --seconds 8");
+        let report = network.bench_while(&flood, "sending for", || {
+            // An open loop sends nothing again: one *busy* would show.
+            let modest = network.bench(&format!("--rate 50 --seconds 2 --key {file}"));
+            assert_eq!(number(&modest["committed"]), 100, "{modest}");
+        });
+        let line = |name: &str| report.lines().find(|line| line.starts_with(name)).unwrap_or_default();
+        assert!(!line("committed").starts_with("committed  0 in"), "{report}");
+        assert!(line("committed").contains(" 0 failed"), "{report}");
+        assert!(line("rejected").ends_with(" busy"), "{report}");
+        assert_eq!(network.leader(), leader);
+    }
 }

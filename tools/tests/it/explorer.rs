@@ -5,11 +5,15 @@
 
 use std::path::Path;
 
+use quipu_testkit::by_tier;
+
 use crate::run::network::Network;
 use crate::run::web::{Web, compile_client, node_js_is_there};
 
 const TYPESCRIPT: &str = "clients/typescript";
 const TESTS: &str = "tests/explorer";
+/// The quick tier leaves out the pages of policies, payments, private values and linked ledgers.
+const QUICK_FILES: &str = "explorer.test.js provenance.test.js proxy.test.js values.test.js";
 
 #[test]
 fn a_browser_finds_and_proves_what_is_in_the_ledger() {
@@ -20,7 +24,10 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
         return;
     }
     let (shards, web) = std::thread::scope(|scope| {
-        let (shards, web) = (scope.spawn(|| Network::sharded(2)), Web::up());
+        let (shards, web) = (
+            scope.spawn(|| by_tier(false, true).then(|| Network::sharded(2))),
+            Web::up(),
+        );
         (shards.join().unwrap(), web)
     });
     // The tests write with the client.
@@ -28,12 +35,10 @@ fn a_browser_finds_and_proves_what_is_in_the_ledger() {
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("explorer");
     let mut variables = vec![
         ("QUIPU_CHROMIUM", chromium.as_path()),
-        ("QUIPU_SHARDS", shards.dir()),
         ("QUIPU_CLI", Path::new(env!("CARGO_BIN_EXE_quipu"))),
     ];
-    variables.extend(quipu_testkit::by_tier(
-        None,
-        Some(("QUIPU_SCREENSHOTS", screenshots.as_path())),
-    ));
-    web.run(TESTS, &["node", "--test", "--test-concurrency=1"], &variables);
+    variables.extend(shards.iter().map(|shards| ("QUIPU_SHARDS", shards.dir())));
+    variables.extend(by_tier(None, Some(("QUIPU_SCREENSHOTS", screenshots.as_path()))));
+    let command = format!("node --test --test-concurrency=1 {}", by_tier(QUICK_FILES, ""));
+    web.run(TESTS, &Vec::from_iter(command.split_whitespace()), &variables);
 }

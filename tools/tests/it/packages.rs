@@ -114,13 +114,6 @@ fn the_python_client_installs_with_its_types_and_works_as_two_copied_files() {
     project.run(&format!("{install} \"$CHECKOUT/{PYTHON}\""));
     project.run_application("python3 assets.py", "folder");
     project.run("python3 installed.py $URL");
-    for example in POLICY_EXAMPLES {
-        project.copy(&format!("{PYTHON}/{example}.py"));
-    }
-    project.run("python3 -m mypy --strict assets.py installed.py payments.py registry.py notary.py");
-    project.copy("tools/tests/packages/stubtest-allowlist.txt");
-    // stubtest formats every constant, and the verifier has numbers with thousands of digits.
-    project.run("python3 -X int_max_str_digits=0 -m mypy.stubtest quipu --allowlist stubtest-allowlist.txt");
 
     let copied = python_project(&network);
     copied.copy(&format!("{PYTHON}/quipu.py"));
@@ -129,6 +122,14 @@ fn the_python_client_installs_with_its_types_and_works_as_two_copied_files() {
     copied.run("python3 -c 'import quipu, verify; assert quipu.Wrong is verify.Wrong'");
 
     if quipu_testkit::by_tier(false, true) {
+        for example in POLICY_EXAMPLES {
+            project.copy(&format!("{PYTHON}/{example}.py"));
+        }
+        project.run("python3 -m mypy --strict assets.py installed.py payments.py registry.py notary.py");
+        project.copy("tools/tests/packages/stubtest-allowlist.txt");
+        // stubtest formats every constant, and the verifier has numbers with thousands of digits.
+        project.run("python3 -X int_max_str_digits=0 -m mypy.stubtest quipu --allowlist stubtest-allowlist.txt");
+
         let sdist = python_project(&network);
         let build = "python3 -B -m hatchling build --target sdist --directory";
         sdist.run(&format!("out=$PWD; cd \"$CHECKOUT/{PYTHON}\"; {build} \"$out\""));
