@@ -30,7 +30,7 @@ use crate::api::admin::systemd::notify;
 #[doc(hidden)]
 pub use crate::compat::in_witness::*;
 use crate::config::staging::Staging;
-use crate::server::metrics::{MetricsServer, render};
+use crate::server::metrics::MetricsServer;
 
 /// The witness's secret key, in its directory.
 pub const KEY_FILE: &str = "witness.key";
@@ -144,7 +144,7 @@ impl WitnessServer {
         let metrics = metrics::Metrics::new(self.store.tip().header(), endpoint.clone());
         let cosigner = Cosigner::new(self.key, self.store, Arc::clone(&metrics));
         let admin = operations.map(|listen| {
-            MetricsServer::start(listen, move || render(CATALOGUE, &metrics.lock()))
+            MetricsServer::start(listen, move || metrics.lock().render())
                 .map_err(|error| WitnessError::Io(format!("listen on TCP {listen} (--operations)"), error))
         });
         let _admin = admin.transpose()?;

@@ -1,5 +1,6 @@
 //! The metrics of a witness.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -8,56 +9,67 @@ use prometheus_client::metrics::counter::Counter;
 use quipu_ledger::block::Header;
 
 use crate::clock;
-use crate::server::metrics::{Metric, metric};
+use crate::server::metrics::{Family, encode};
 
-/// A metric of a witness.
-pub type WitnessMetric = Metric<Metrics>;
+/// A metric of a witness. It is a counter if its name ends in `_total`, and otherwise a gauge.
+#[derive(Debug)]
+pub struct WitnessMetric {
+    /// The exported name.
+    pub name: &'static str,
+    /// The help text.
+    pub help: &'static str,
+    read: fn(&Metrics) -> u64,
+}
+
+const fn metric(name: &'static str, help: &'static str, read: fn(&Metrics) -> u64) -> WitnessMetric {
+    WitnessMetric { name, help, read }
+}
 
 /// All metrics of a witness.
 pub const CATALOGUE: &[WitnessMetric] = &[
     metric(
         "quipu_witness_height",
         "Height of the last block that the witness has stored",
-        |it| it.head.height.get().into(),
+        |it| it.head.height.get(),
     ),
     metric(
         "quipu_witness_head_age_seconds",
         "Age of that block by the witness's clock; it also grows while the ledger is idle",
-        |it| (clock::wall().since(it.head.time) / 1000).into(),
+        |it| clock::wall().since(it.head.time) / 1000,
     ),
     metric(
         "quipu_witness_feeder_silence_seconds",
         "Time since the witness last answered a listed feeder, or since its start",
-        |it| it.last_fed.elapsed().as_secs().into(),
+        |it| it.last_fed.elapsed().as_secs(),
     ),
     metric(
         "quipu_witness_conflicts_total",
         "Requests in which a listed feeder named a block that conflicts with the witness's chain",
-        |it| it.conflicts.get().into(),
+        |it| it.conflicts.get(),
     ),
     metric(
         "quipu_witness_invalid_batches_total",
         "Batches of listed feeders that failed verification",
-        |it| it.invalid_batches.get().into(),
+        |it| it.invalid_batches.get(),
     ),
     metric("quipu_witness_cosignatures_total", "Cosignatures issued", |it| {
-        it.cosignatures.get().into()
+        it.cosignatures.get()
     }),
     metric(
         "quipu_witness_refused_cosignatures_total",
         "Requests to cosign a conflicting block, which any key can send",
-        |it| it.refused_cosignatures.get().into(),
+        |it| it.refused_cosignatures.get(),
     ),
     metric(
         "quipu_witness_connections",
         "Connections, including those that are opening or closing",
-        |it| it.endpoint.open_connections().into(),
+        |it| u64::try_from(it.endpoint.open_connections()).unwrap_or(u64::MAX),
     ),
 ];
 
 /// The values behind the metrics of a witness.
 #[derive(Debug)]
-pub struct Metrics {
+pub(super) struct Metrics {
     pub(super) head: Header,
     pub(super) last_fed: Instant,
     pub(super) conflicts: Counter,
@@ -78,5 +90,10 @@ impl Metrics {
             refused_cosignatures: Counter::default(),
             endpoint,
         }))
+    }
+
+    pub(super) fn render(&self) -> Result<String, fmt::Error> {
+        let family = |it: &WitnessMetric| Family::new(it.name, it.help, vec![(Vec::new(), (it.read)(self).into())]);
+        encode(CATALOGUE.iter().map(family).collect())
     }
 }
