@@ -73,7 +73,7 @@ pub(crate) enum TxCommand {
     /// Here --key names a field; pass the member's key file with --identity.
     ///
     /// A record whose key an intent has locked waits for it, and stops the import after --timeout. In a sharded
-    /// namespace, each record goes to its shard, also while buckets move. There, --save and --resume are not available.
+    /// namespace, each record goes to its shard, also while buckets move.
     Import(import::Import),
     /// Show the status of a transaction.
     ///
