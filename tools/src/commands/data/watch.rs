@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use quipu_client::ReadError;
 use quipu_client::linked::Backoff;
 use quipu_client::protocol::Consistency;
+use quipu_client::{ReadError, Reader};
 use quipu_crypto::id::Height;
 
 use crate::args::{GlobalArgs, IdentityArgs};
@@ -81,7 +81,7 @@ impl Watch {
                 break;
             } else if last < next {
                 is_current =
-                    wait_for_block(session, next).await || session.client.find_current_node(check_timeout).await;
+                    wait_for_block(&reader, next).await || session.client.find_current_node(check_timeout).await;
                 continue;
             }
             let last = end.and_then(Height::previous).map_or(last, |wanted| wanted.min(last));
@@ -128,11 +128,8 @@ async fn retry<T>(
 }
 
 /// Waits for one long poll, and returns whether the node has executed `next`.
-async fn wait_for_block(session: &Session, next: Height) -> bool {
-    let (reader, after) = (
-        session.client.reader(REQUEST_TIMEOUT),
-        next.previous().unwrap_or_default(),
-    );
+async fn wait_for_block(reader: &Reader, next: Height) -> bool {
+    let after = next.previous().unwrap_or_default();
     let has_block = reader.await_block(after).await.is_ok_and(|last| last >= next);
     // Pause to avoid a busy loop if a lagging node responds immediately or the request fails. The caller retries.
     if !has_block {
