@@ -100,8 +100,8 @@ fn mistakes_are_located_and_a_pasted_token_is_not_repeated() {
         );
     }
     // The line is valid TOML, so its typographic quote is not the cause.
-    let misspelt = file_with(&FIXTURE.replacen("claims =", "nmae = 'Bob’s'\nclaims =", 1));
-    assert!(!misspelt.1.tokens().unwrap_err().to_string().contains("typographic"));
+    let mistyped = file_with(&FIXTURE.replacen("= 60", "= 'Bob’s'", 1));
+    assert!(!mistyped.1.tokens().unwrap_err().to_string().contains("typographic"));
 }
 
 #[test]
