@@ -36,14 +36,12 @@ fn kill_and_repeat(network: &Network, [free, blocked]: &[String; 2], release: im
     let (mut gateway, caller) = start(network, "gateway", &[]);
     let requests = [("id", puts(&[blocked])), ("intent", puts(&[free, blocked]))];
     let lines = |gateway: &Gateway| [" id=", " intent="].map(|field| gateway.log().matches(field).count());
-    let wait_for_retries = |gateway: &Gateway, has_ended: &dyn Fn() -> bool| {
-        let before = lines(gateway);
-        wait_until("both writes are signed again", || {
+    // The transaction waits with reads after its first failure. The intent is signed again for each attempt.
+    let wait_for_retries = |gateway: &Gateway, [transactions, intents]: [usize; 2], has_ended: &dyn Fn() -> bool| {
+        wait_until("both writes are waiting", || {
             assert!(!has_ended(), "a blocked write has an outcome");
-            lines(gateway)
-                .into_iter()
-                .zip(before)
-                .all(|(now, before)| now > before + 2)
+            let [ids, attempts] = lines(gateway);
+            ids > transactions && attempts > intents + 2
         });
     };
     thread::scope(|scope| {
@@ -51,10 +49,11 @@ fn kill_and_repeat(network: &Network, [free, blocked]: &[String; 2], release: im
             .each_ref()
             .map(|(key, request)| scope.spawn(|| caller.send(key, request).expect(200)));
         let has_ended = || threads.iter().any(thread::ScopedJoinHandle::is_finished);
-        wait_for_retries(&gateway, &has_ended);
+        wait_for_retries(&gateway, [0, 0], &has_ended);
         gateway.kill();
+        let before = lines(&gateway);
         gateway.restart();
-        wait_for_retries(&gateway, &has_ended);
+        wait_for_retries(&gateway, before, &has_ended);
         release();
     });
     assert_eq!(network.ok("intent list")["intents"], json!([]));
