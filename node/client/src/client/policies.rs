@@ -86,10 +86,6 @@ impl Client {
         block.membership().cloned().ok_or(ReadError::Mismatch)
     }
 
-    pub(crate) async fn membership_block(&self, timeout: Duration) -> Result<Block, ReadError> {
-        self.reader(timeout).membership_block().await
-    }
-
     /// Reads the owner of a key in a namespace with [`Policy::Owned`], now or after the block `at`.
     ///
     /// # Errors

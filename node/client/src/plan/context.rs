@@ -198,7 +198,7 @@ impl AssetContext {
         escape_inline(account.to_text(&self.membership).as_bytes())
     }
 
-    /// Like [`Self::show`], for an owner.
+    /// An owner for text output, with control characters escaped.
     pub fn show_owner(&self, owner: &Owner) -> String {
         escape_inline(owner.to_text(&self.membership).as_bytes())
     }

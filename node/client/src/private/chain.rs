@@ -30,7 +30,7 @@ const FIXED_HEIGHT_DELAY: Duration = Duration::from_millis(50);
 async fn verified_membership(Writer { client, timeout, .. }: &Writer) -> Result<Membership> {
     // A membership change has two blocks, and each can come between the two requests.
     for _ in 0..3 {
-        let block = client.membership_block(*timeout).await?;
+        let block = client.reader(*timeout).membership_block().await?;
         match client.certification(block.id().height, *timeout).await {
             Ok(certified) if certified.in_force != block.id() => {}
             Ok(_) | Err(ProofError::Unsupported) => return Ok(block.membership().ok_or(ReadError::Mismatch)?.clone()),

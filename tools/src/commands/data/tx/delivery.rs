@@ -259,6 +259,5 @@ impl ShardRouter {
 }
 
 fn on_shard(ledger: &Ledger, failure: CliError) -> CliError {
-    let message = format!("shard '{}': {}", ledger.name, failure.message);
-    CliError { message, ..failure }
+    failure.context(format_args!("shard '{}'", ledger.name))
 }

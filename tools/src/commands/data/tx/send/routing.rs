@@ -90,10 +90,8 @@ impl Sender<'_> {
             let ledger = shards.ledger(network).await?;
             let writer = self.writer(&Session::of_ledger(&ledger, self.global), None);
             let sent = writer.send(writer.draft(&stored).await?.proving(Shards::MOVED)).await;
-            self.explain(sent.map_err(CliError::from)).map_err(|failure| CliError {
-                message: format!("on {}: {}", ledger.name, failure.message),
-                ..failure
-            })
+            let sent = self.explain(sent.map_err(CliError::from));
+            sent.map_err(|failure| failure.context(format_args!("on {}", ledger.name)))
         };
         let Some(delivery) = shards.deliver(&claimed.operations, send).await? else {
             return Ok(Sent::Spanning(self.apply_on_shards(shards, &claimed.operations).await?));
