@@ -19,6 +19,8 @@ const STRUCTURAL: [&str; 7] = ["src", "tests", "it", "mod", "lib", "main", "comm
 /// Cargo compiles a dependency again for each set of features. With these packages selected, the features are those of
 /// the whole workspace. They have no library, and no target with the name of another package's, so none of them is built.
 const FEATURE_SOURCES: [&str; 2] = ["quipu-tools", "xtask"];
+/// A build of the workspace also turns these on.
+const DEFAULT_FEATURES: &str = "--features=quipu-ledger/default,quipu-archive/default";
 
 /// The one target that needs a feature which is off in the workspace. Only `cargo xtask api` builds it.
 const OPTIONAL_EXAMPLE: &str = "list_api";
@@ -188,7 +190,7 @@ impl Suite<'_> {
         let packages = Vec::from_iter(names.chain(FEATURE_SOURCES).map(|name| format!("--package={name}")));
         let cargo = |suite: &Self, command: &str, targets: BTreeSet<String>| -> Command {
             let mut cargo = suite.compile_only(command);
-            cargo.args(&packages).args(targets);
+            cargo.args(&packages).arg(DEFAULT_FEATURES).args(targets);
             cargo
         };
         let mut build = cargo(self, "test --no-run", changes.targets(|_| true));
@@ -280,6 +282,18 @@ mod tests {
                 target.name
             );
         }
+    }
+
+    #[test]
+    fn a_selection_builds_every_package_with_the_features_of_the_workspace() {
+        let root = crate::workspace_root().unwrap();
+        let built = |selection: &[&str]| {
+            let tree = command::cargo_tree(&root, &[selection, &["--format", "{p}|{f}|"]].concat()).unwrap();
+            BTreeSet::from_iter(tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()))
+        };
+        let selected = built(&["-p", FEATURE_SOURCES[0], "-p", FEATURE_SOURCES[1], DEFAULT_FEATURES]);
+        let different = &selected - &built(&["--workspace"]);
+        assert!(different.is_empty(), "{different:?}");
     }
 
     #[test]
