@@ -27,7 +27,10 @@ impl DuckDb {
             .arg(tables);
         let mut process = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let answers = BufReader::new(process.stdout.take().unwrap());
-        Some(Self { process, answers })
+        let mut database = Self { process, answers };
+        // The views read the tables when they are created, so the caller must not replace those before this answer.
+        database.column("SELECT 1");
+        Some(database)
     }
 
     /// The rows of a shipped query.
