@@ -21,6 +21,7 @@ mod log;
 mod migrate;
 pub mod schema;
 pub(crate) mod state;
+mod tasks;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -54,6 +55,7 @@ pub(crate) use state::raw_records::RawRecord;
 pub use state::raw_records::RawRecords;
 pub use state::view::{FoundTransaction, HistoryItem, Page, ReadView};
 pub(crate) use state::write_only::{RecordChecksums, WriteOnlyPolicy};
+pub use tasks::{TaskStatus, Tasks};
 
 use crate::chain::block::{Block, ExecutionCommitment, Header};
 use crate::chain::membership::Membership;

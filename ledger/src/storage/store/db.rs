@@ -26,6 +26,7 @@ use self::options::StoreOptions;
 use self::overlay::{BlockRecords, SharedOverlay};
 use self::scan::{FamilyScan, ScanSource};
 use super::error::{OpenError, StoreError, is_environmental};
+use super::tasks::Tasks;
 use crate::storage::store::schema::{Family, RUNS_FORMAT_VERSION, is_known_format, meta};
 
 /// With more level-0 tables than this, a log family (`headers`, `bodies` or `journal`) is scanned by point lookups
@@ -63,6 +64,7 @@ pub(crate) struct Database {
     overlay_capacity: usize,
     /// The bytes written to the WAL since the overlay was drained.
     logged_bytes: AtomicUsize,
+    pub(super) tasks: Tasks,
 }
 
 /// How to open a database.
@@ -133,6 +135,7 @@ impl Database {
             overlay: SharedOverlay::default(),
             overlay_capacity: options::overlay_capacity(settings),
             logged_bytes: AtomicUsize::new(0),
+            tasks: Tasks::default(),
         })
     }
 

@@ -160,7 +160,7 @@ const LAYERS: &[Layers] = &[
             "log+level",
             "archived",
             "db",
-            "error",
+            "error tasks",
             "schema",
         ],
     },
