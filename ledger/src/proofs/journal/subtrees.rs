@@ -240,6 +240,13 @@ impl Journal {
         subtree.is_some_and(|subtree| Subtree::is_active(&subtree.bits, index))
     }
 
+    /// The root of the subtree that has the entry at `index`, if that subtree is full.
+    #[cfg(feature = "store")]
+    pub(crate) fn subtree_root(&self, index: u64) -> Option<&Hash> {
+        let number = Some(subtree_of(index).0).filter(|number| *number < self.full.count())?;
+        Some(&self.subtrees.get(usize::try_from(number).ok()?)?.root)
+    }
+
     #[cfg(feature = "store")]
     pub(crate) fn subtrees(&self) -> &[Subtree] {
         &self.subtrees

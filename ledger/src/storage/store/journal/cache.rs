@@ -2,17 +2,20 @@
 //! RocksDB would search its tables and decompress a block.
 //!
 //! A record is a CRC-32 of the next three fields (4 bytes), the length of the body (2), the journal index (8), the
-//! body, and zeros up to a multiple of [`ALIGNMENT`]. Numbers are little-endian. Each cache has a random *salt* that
-//! it XORs into its checksums, so the records of another store's cache count as damaged.
+//! body, and zeros up to a multiple of [`ALIGNMENT`]. Numbers are little-endian.
+//!
+//! The checksum is XORed with four bytes of the Merkle root of the entry's subtree, which the state root vouches for.
+//! So a record of another history counts as damaged, even if it comes from a copy of this file. A subtree has a root
+//! only once it is full, so the records of the last one stay in memory, and in the checkpoint.
 
 use std::fs::File;
-use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::thread;
 
 use super::widen;
+use crate::proofs::journal::Journal;
 
 /// Every offset is a multiple of this.
 pub(super) const ALIGNMENT: u8 = 8;
@@ -25,10 +28,9 @@ const PREFETCH_STEP_BYTES: usize = 128 * 1024;
 
 pub(super) struct Cache {
     file: Arc<File>,
-    pub(super) salt: u32,
     /// The bytes in the file.
     written: u64,
-    /// The records that follow.
+    /// The records that follow. They get their checksums when they are written.
     tail: Vec<u8>,
 }
 
@@ -37,20 +39,36 @@ pub(super) fn record_bytes(length: usize) -> usize {
     length.saturating_add(HEADER_BYTES).next_multiple_of(ALIGNMENT.into())
 }
 
+/// The journal index and the body of the record at the start of `bytes`.
+fn parse(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (index, body) = bytes.get(6..unpadded_length(bytes)?)?.split_first_chunk()?;
+    Some((u64::from_le_bytes(*index), body))
+}
+
+fn unpadded_length(record: &[u8]) -> Option<usize> {
+    usize::from(u16::from_le_bytes(*record.get(4..)?.first_chunk()?)).checked_add(HEADER_BYTES)
+}
+
+/// The checksum that is right for the record at the start of `bytes`. Returns `None` if its subtree is not full.
+fn checksum(bytes: &[u8], trees: &Journal) -> Option<[u8; 4]> {
+    let root = *trees.subtree_root(parse(bytes)?.0)?.as_bytes().first_chunk()?;
+    Some((crc32fast::hash(bytes.get(4..unpadded_length(bytes)?)?) ^ u32::from_le_bytes(root)).to_le_bytes())
+}
+
 impl Cache {
     pub(super) fn empty(file: File) -> Self {
-        let [a, b, c, d, ..] = RandomState::new().hash_one(0).to_le_bytes();
-        Self::new(file, 0, u32::from_le_bytes([a, b, c, d]))
+        Self::new(file, 0, Vec::new())
     }
 
-    /// A cache whose records are the first `length` bytes of `file`.
-    pub(super) fn new(file: File, length: u64, salt: u32) -> Self {
-        Self {
-            file: Arc::new(file),
-            salt,
-            written: length,
-            tail: Vec::new(),
-        }
+    /// A cache whose records are the first `written` bytes of `file`, and then `tail`.
+    pub(super) fn new(file: File, written: u64, tail: Vec<u8>) -> Self {
+        let file = Arc::new(file);
+        Self { file, written, tail }
+    }
+
+    /// The length of the file, and the records that are only in memory.
+    pub(super) fn parts(&self) -> (u64, &[u8]) {
+        (self.written, &self.tail)
     }
 
     pub(super) const fn file(&self) -> &Arc<File> {
@@ -79,47 +97,59 @@ impl Cache {
         for field in [[0; 4].as_slice(), &length.to_le_bytes(), &index.to_le_bytes(), body] {
             self.tail.extend_from_slice(field);
         }
-        let (checksum, rest) = self.tail.split_at_mut(start).1.split_at_mut(4);
-        checksum.copy_from_slice(&(crc32fast::hash(rest) ^ self.salt).to_le_bytes());
         self.tail.resize(start.saturating_add(record_bytes(body.len())), 0);
         self.written.saturating_add(widen(start))
     }
 
-    pub(super) fn write_if_full(&mut self) -> io::Result<()> {
+    pub(super) fn write_if_full(&mut self, trees: &Journal) -> io::Result<()> {
         if self.tail.len() < TAIL_BYTES {
             Ok(())
         } else {
-            self.write()
+            self.write(trees)
         }
     }
 
-    /// Writes the new records to the file, without an fsync.
-    pub(super) fn write(&mut self) -> io::Result<()> {
-        self.file.write_all_at(&self.tail, self.written)?;
-        self.written = self.written.saturating_add(widen(self.tail.len()));
-        self.tail.clear();
+    /// Writes the records of full subtrees to the file, without an fsync.
+    pub(super) fn write(&mut self, trees: &Journal) -> io::Result<()> {
+        let mut end = 0;
+        while let Some(record) = self.tail.get_mut(end..)
+            && let Some((length, checksum)) = unpadded_length(record).zip(checksum(record, trees))
+            && let Some(field) = record.first_chunk_mut()
+        {
+            *field = checksum;
+            end = end.saturating_add(length.next_multiple_of(ALIGNMENT.into()));
+        }
+        let records = self.tail.get(..end).ok_or(io::ErrorKind::InvalidData)?;
+        self.file.write_all_at(records, self.written)?;
+        self.written = self.written.saturating_add(widen(end));
+        self.tail.drain(..end);
         Ok(())
     }
 
-    /// Calls `decode` with the index and the body of a record. Returns `None` if the record is damaged or unreadable.
-    pub(super) fn read<T>(&self, offset: u64, decode: impl FnOnce(u64, &[u8]) -> Option<T>) -> Option<T> {
+    /// Calls `decode` with the index and the body of a record. Returns `None` if the record is damaged, unreadable, or
+    /// not an entry of `trees`.
+    pub(super) fn read<T>(
+        &self,
+        offset: u64,
+        trees: &Journal,
+        decode: impl FnOnce(u64, &[u8]) -> Option<T>,
+    ) -> Option<T> {
+        if let Some(in_tail) = offset.checked_sub(self.written) {
+            let (index, body) = parse(self.tail.get(usize::try_from(in_tail).ok()?..)?)?;
+            return decode(index, body);
+        }
         let (mut short, mut long) = ([0; FIRST_READ_BYTES], Vec::new());
-        let mut bytes = match offset.checked_sub(self.written) {
-            Some(in_tail) => self.tail.get(usize::try_from(in_tail).ok()?..)?,
-            None => {
-                let count = self.file.read_at(&mut short, offset).ok()?;
-                short.get(..count)?
-            }
-        };
-        let length = usize::from(u16::from_le_bytes(*bytes.get(4..)?.first_chunk()?)).checked_add(HEADER_BYTES)?;
+        let count = self.file.read_at(&mut short, offset).ok()?;
+        let mut bytes = short.get(..count)?;
+        let length = unpadded_length(bytes)?;
         if bytes.len() < length {
             long.resize(length, 0);
             self.file.read_exact_at(&mut long, offset).ok()?;
             bytes = &long;
         }
-        let (checksum, rest) = bytes.get(..length)?.split_first_chunk()?;
-        let (index, body) = rest.get(2..)?.split_first_chunk()?;
-        (crc32fast::hash(rest) ^ self.salt == u32::from_le_bytes(*checksum))
-            .then(|| decode(u64::from_le_bytes(*index), body))?
+        let (index, body) = parse(bytes)?;
+        bytes
+            .starts_with(&checksum(bytes, trees)?)
+            .then(|| decode(index, body))?
     }
 }

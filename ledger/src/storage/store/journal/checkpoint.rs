@@ -1,11 +1,9 @@
 //! The index's two files in a store's directory: the [cache], and a checkpoint of all that the index keeps
 //! in memory. Both are disposable.
 //!
-//! The checkpoint is a list of frames: a [`Header`], each subtree, and the first key and the slots of each leaf. A frame
-//! is its length (2 bytes), its contents, and the CRC-32 of the contents of all frames so far (4), little-endian.
-//!
-//! Each checkpoint also appends a *seal* to the cache: a record with the state root. The cache only grows, so a seal
-//! with the checkpoint's root shows that the records before it belong to the same history.
+//! The checkpoint is a list of frames: a [`Header`], each subtree, the first key and the slots of each leaf, and the
+//! cache's records that are not in its file yet. A frame is its length (2 bytes), its contents, and the CRC-32 of the
+//! contents of all frames so far (4), little-endian.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
@@ -13,11 +11,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use quipu_crypto::hash::HASH_LENGTH;
 use quipu_crypto::merkle::Frontier;
 use serde::{Deserialize, Serialize};
 
-use super::cache::{self, Cache};
+use super::cache::Cache;
 use super::key_tree::{KeyTree, MAX_SLOTS};
 use super::{JournalIndex, widen, write_error};
 use crate::encoding::codec;
@@ -31,7 +28,7 @@ const UNFINISHED_FILE: &str = "journal.index.new";
 /// In the order of their removal.
 pub(super) const FILES: [&str; 3] = [CHECKPOINT_FILE, UNFINISHED_FILE, CACHE_FILE];
 /// The layout of both files. With any other, the index is built again.
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 /// The fewest entries between two checkpoints. After a crash, the entries since the last one are indexed again.
 const MIN_INTERVAL: usize = 500_000;
 /// The same for each leaf. Each subtree adds one entry. That bounds the bytes of checkpoints for an entry.
@@ -44,9 +41,9 @@ const BUFFER_BYTES: usize = 256 * 1024;
 #[derive(Serialize, Deserialize)]
 struct Header {
     version: u8,
-    /// The offset of the seal in the cache.
-    seal: u64,
-    salt: u32,
+    /// The bytes of the cache that are in its file, and those that are in the checkpoint.
+    written: u64,
+    tail: usize,
     subtrees: usize,
     leaves: usize,
     open: Frontier,
@@ -109,15 +106,16 @@ impl Drop for Checkpointer {
 }
 
 fn write(dir: &Path, index: &mut JournalIndex) -> io::Result<File> {
+    index.cache.write(&index.trees)?;
+    let (written, tail) = index.cache.parts();
     let header = Header {
         version: VERSION,
-        seal: index.cache.push(u64::MAX, index.trees.root().as_bytes()),
-        salt: index.cache.salt,
+        written,
+        tail: tail.len(),
         subtrees: index.trees.subtrees().len(),
         leaves: index.keys.leaves().len(),
         open: index.trees.open().clone(),
     };
-    index.cache.write()?;
     let mut file = BufWriter::with_capacity(BUFFER_BYTES, File::create(dir.join(UNFINISHED_FILE))?);
     let mut checksum = crc32fast::Hasher::new();
     let mut frame = |bytes: &[u8]| {
@@ -135,6 +133,7 @@ fn write(dir: &Path, index: &mut JournalIndex) -> io::Result<File> {
         frame(first_key)?;
         frame(slots.as_flattened())?;
     }
+    tail.chunks(u16::MAX.into()).try_for_each(frame)?;
     Ok(file.into_inner()?)
 }
 
@@ -153,7 +152,7 @@ fn abandon(dir: &Path, error: &io::Error) {
     let _may_be_absent = fs::remove_file(dir.join(UNFINISHED_FILE));
 }
 
-/// Loads the index as of its checkpoint. Returns `None` if a file is missing, damaged, or does not go with the other.
+/// Loads the index as of its checkpoint. Returns `None` if a file is missing or too short, or the checkpoint is damaged.
 pub(super) fn read(dir: &Path, memory_limit: usize) -> Option<JournalIndex> {
     let mut file = BufReader::with_capacity(BUFFER_BYTES, File::open(dir.join(CHECKPOINT_FILE)).ok()?);
     let mut checksum = crc32fast::Hasher::new();
@@ -176,14 +175,13 @@ pub(super) fn read(dir: &Path, memory_limit: usize) -> Option<JournalIndex> {
     for _ in 0..header.leaves {
         keys.insert(frame()?.into(), frame()?.as_chunks().0).ok()?;
     }
-    let length = header.seal.checked_add(widen(cache::record_bytes(HASH_LENGTH)))?;
-    let cache = Cache::new(
-        File::options().read(true).write(true).open(dir.join(CACHE_FILE)).ok()?,
-        length,
-        header.salt,
-    );
-    cache.read(header.seal, |_, root| (root == trees.root().as_bytes()).then_some(()))?;
-    cache.file().set_len(length).ok()?;
+    let mut tail = Vec::new();
+    while tail.len() < header.tail {
+        tail.extend(frame()?);
+    }
+    let cache = File::options().read(true).write(true).open(dir.join(CACHE_FILE)).ok()?;
+    (cache.metadata().ok()?.len() >= header.written).then(|| cache.set_len(header.written).ok())??;
+    let cache = Cache::new(cache, header.written, tail);
     cache.prefetch(
         widen(header.leaves)
             .saturating_mul(PREFETCH_BYTES_PER_LEAF)

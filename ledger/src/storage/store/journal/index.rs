@@ -1,7 +1,8 @@
 //! The index of a journal: its Merkle trees, a cache of its entries, and the tree of its keys.
 //!
-//! Each lookup checks its answer: the record's checksum holds, the entry is active, and the key lies between the
-//! entry's key and its successor. Only one entry passes that, so a wrong key tree cannot cause a wrong state root.
+//! Each lookup checks its answer: the record's checksum holds for this history, the entry is active, and the key lies
+//! between the entry's key and its successor. Only one entry passes that, so neither a wrong key tree nor a wrong cache
+//! can cause a wrong state root.
 
 use std::io;
 use std::iter::Peekable;
@@ -120,7 +121,7 @@ impl JournalIndex {
         // A binary search that starts at the guess, and nearly always ends there.
         let (mut candidates, mut at) = (0..slots.len(), guess.min(slots.len().saturating_sub(1)));
         while let Some(slot) = slots.get(at).filter(|_| candidates.contains(&at)) {
-            let found = self.cache.read(leaf::offset(slot), |index, bytes| {
+            let found = self.cache.read(leaf::offset(slot), &self.trees, |index, bytes| {
                 let entry = EntryRef::parse(bytes)?.to_entry();
                 self.trees.is_active(index).then_some(IndexedEntry { index, entry })
             });
@@ -165,11 +166,16 @@ impl JournalIndex {
                 let slot = leaf::slot(entry, self.cache.push(index, entry.bytes));
                 slots.push(slot.ok_or_else(|| write_error(self.keys.dir(), &io::ErrorKind::FileTooLarge.into()))?);
             }
-            self.keys.apply(group, &slots, &self.cache)?;
+            let key_at = |offset| {
+                self.cache.read(offset, &self.trees, |_, bytes| {
+                    EntryRef::parse(bytes)?.key.map(Box::from)
+                })
+            };
+            self.keys.apply(group, &slots, key_at)?;
         }
         Ok(self
             .cache
-            .write_if_full()
+            .write_if_full(&self.trees)
             .map_err(|error| write_error(self.keys.dir(), &error))?)
     }
 

@@ -12,7 +12,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::IndexError::{self, Damaged};
-use super::cache::Cache;
 use super::leaf::{self, Slot};
 use super::runs::EntryRef;
 use super::{widen, write_error};
@@ -93,10 +92,16 @@ impl KeyTree {
     }
 
     /// Applies a [group](EntryRef::starts_group) of entries. `active` has the slots of those that are active.
-    pub(super) fn apply(&mut self, group: &[EntryRef<'_>], active: &[Slot], cache: &Cache) -> Result<(), IndexError> {
+    /// `key_at` reads the key of the record at an offset of the cache.
+    pub(super) fn apply(
+        &mut self,
+        group: &[EntryRef<'_>],
+        active: &[Slot],
+        key_at: impl Fn(u64) -> Option<Box<[u8]>>,
+    ) -> Result<(), IndexError> {
         let key = group.first().and_then(|entry| entry.key).unwrap_or_default();
         let Some((first_key, leaf)) = self.leaves.range_mut::<[u8], _>((Unbounded, Included(key))).next_back() else {
-            return self.split(Box::default(), active, cache);
+            return self.split(Box::default(), active, key_at);
         };
         let position = |first_key: &[u8], slots: &[Slot]| {
             Some(leaf::guess(first_key, slots, key))
@@ -132,19 +137,20 @@ impl KeyTree {
         if slots.len() < MIN_SLOTS {
             slots.extend(self.remove_next(&first_key)?.unwrap_or_default());
         }
-        self.split(first_key, &slots, cache)
+        self.split(first_key, &slots, key_at)
     }
 
     /// Inserts consecutive slots as the fewest leaves that hold them.
-    fn split(&mut self, first_key: Box<[u8]>, slots: &[Slot], cache: &Cache) -> Result<(), IndexError> {
+    fn split(
+        &mut self,
+        first_key: Box<[u8]>,
+        slots: &[Slot],
+        key_at: impl Fn(u64) -> Option<Box<[u8]>>,
+    ) -> Result<(), IndexError> {
         let leaves = slots.len().div_ceil(MAX_SLOTS).max(1);
         let mut known = Some(first_key);
         for slots in slots.chunks(slots.len().div_ceil(leaves).max(1)) {
-            let read = || {
-                cache.read(leaf::offset(slots.first()?), |_, bytes| {
-                    EntryRef::parse(bytes)?.key.map(Box::from)
-                })
-            };
+            let read = || key_at(leaf::offset(slots.first()?));
             self.insert(known.take().or_else(read).ok_or(Damaged)?, slots)?;
         }
         Ok(())

@@ -129,7 +129,7 @@ proptest! {
     ) {
         let mut pair = Pair::new(memory_limit);
         for (writes, first_deleted, deleted) in blocks {
-            pair.index.cache.write().unwrap();
+            pair.index.cache.write(&pair.index.trees).unwrap();
             pair.execute(pair.deletes().skip(first_deleted).take(deleted).chain(writes));
             pair.check(&pair.index, &probes);
         }
@@ -188,8 +188,11 @@ fn a_new_key_nearly_always_takes_one_read() {
         let end = Included(key.as_bytes());
         let (first_key, slots) = index.keys.leaf(end).unwrap();
         let guessed = slots.get(leaf::guess(first_key, &slots, key.as_bytes()));
-        guessed.and_then(|slot| index.cache.read(leaf::offset(slot), |index, _| Some(index)))
-            != Some(index.last_within(end).unwrap().index)
+        guessed.and_then(|slot| {
+            index
+                .cache
+                .read(leaf::offset(slot), &index.trees, |index, _| Some(index))
+        }) != Some(index.last_within(end).unwrap().index)
     });
     assert!(wrong.count() < 30);
 }
