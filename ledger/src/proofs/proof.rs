@@ -196,14 +196,7 @@ impl StateProof {
         if certified.same_state_to < self.height {
             return Err(StateProofError::Later(self.height));
         }
-        let first = self.shown.first().ok_or(StateProofError::Incomplete)?;
-        let entries_root = self.path_root(&first.entry)?;
-        if state_root(self.size, &entries_root, &self.bits) != certified.executed.state_root {
-            return Err(StateProofError::StateRoot);
-        }
-        let decoded = self.shown.iter().map(|entry| self.verify_entry(entry, &entries_root));
-        let decoded = decoded.collect::<Result<Vec<JournalEntry>, StateProofError>>()?;
-        let (matches, next) = self.verify_coverage(&decoded)?;
+        let (matches, next) = self.verify_entries(&certified.executed.state_root)?;
         certified.check_policy(policy)?;
         if let Some(not_before) = policy.not_before {
             // A recent certificate can cover an old state, so check the state's age too.
@@ -222,6 +215,17 @@ impl StateProof {
             next,
             certified,
         })
+    }
+
+    /// Checks that the entries answer the query in the state with this root.
+    pub(crate) fn verify_entries(&self, root: &Hash) -> Result<QueryResult, StateProofError> {
+        let first = self.shown.first().ok_or(StateProofError::Incomplete)?;
+        let entries_root = self.path_root(&first.entry)?;
+        if state_root(self.size, &entries_root, &self.bits) != *root {
+            return Err(StateProofError::StateRoot);
+        }
+        let decoded = self.shown.iter().map(|entry| self.verify_entry(entry, &entries_root));
+        self.verify_coverage(&decoded.collect::<Result<Vec<_>, _>>()?)
     }
 
     fn path_root(&self, inclusion: &EntryInclusion) -> Result<Hash, StateProofError> {

@@ -2,7 +2,7 @@
 //!
 //! A proof is of one height, even while execution continues. The journal's trees are
 //! rolled back to the executed height in the newest certified header, because only that root is signed. The proof is
-//! not verified here.
+//! checked against that root, so a damaged store causes an error and not a proof that fails at the verifier.
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
@@ -81,13 +81,12 @@ impl Store {
         let Some(entries) = builder.collect_entries(&query)? else {
             return Ok(AssembledProof::TooLongAgo);
         };
-        let trees = builder.trees;
-        Ok(AssembledProof::Proof(Box::new(trees.build_proof(
-            query,
-            height,
-            entries,
-            certification,
-        ))))
+        let proof = builder.trees.build_proof(query, height, entries, certification);
+        if let Err(error) = proof.verify_entries(&header.executed.state_root) {
+            tracing::error!(%error, "the stored state does not match the certified state root; run `quipu verify` on this node");
+            return Err(builder.reader.view.unprovable_error(&proof.question.start_key()));
+        }
+        Ok(AssembledProof::Proof(Box::new(proof)))
     }
 
     /// The time of the newest certified block that this node has executed, which is the block that a new proof would

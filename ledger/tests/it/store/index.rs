@@ -1,7 +1,7 @@
 //! The index of the state journal: roots and proofs do not depend on its files, its memory limit or concurrent readers.
 
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use quipu_crypto::id::Height;
@@ -9,12 +9,13 @@ use quipu_ledger::block::{Block, ExecutionCommitment};
 use quipu_ledger::proof::StateProof;
 use quipu_ledger::prover::AssembledProof;
 use quipu_ledger::receipt::VerifyPolicy;
+use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{Executor, LogChange, Store};
 use tempfile::TempDir;
 
 use super::{append, create, open};
 use crate::chain::Chain;
-use crate::fixture::raw::copy_of;
+use crate::fixture::raw::{copy_of, flip_first};
 use crate::fixture::{by, delete, put};
 use crate::generated::names::prefix_query;
 
@@ -43,7 +44,8 @@ impl Round {
     }
 }
 
-/// Returns block 0, and `count` rounds that each insert, overwrite or delete `keys` keys.
+/// Returns block 0, and `count` rounds that each insert, overwrite or delete `keys` keys. The first round is the same for
+/// every `value`.
 fn history(value: &str, count: usize, keys: usize) -> (Block, Vec<Round>) {
     let (mut chain, mut from) = (Chain::founded(1), Height(1));
     let rounds = Vec::from_iter((0..count).map(|round| {
@@ -52,7 +54,7 @@ fn history(value: &str, count: usize, keys: usize) -> (Block, Vec<Round>) {
             if (number + round) % 7 == 0 {
                 delete("default", &key)
             } else {
-                put("default", &key, value)
+                put("default", &key, if round == 0 { "first" } else { value })
             }
         }));
         let transactions = writes
@@ -116,8 +118,7 @@ impl Damage<'_> {
         match self {
             Self::Removed => return fs::remove_file(path).unwrap(),
             Self::Truncated => bytes.truncate(length / 2),
-            // This spares the end of the cache, which is checked at the start.
-            Self::Flipped => (length / 2..length - 64).step_by(101).for_each(|at| bytes[at] ^= 1),
+            Self::Flipped => (length / 2..length).step_by(101).for_each(|at| bytes[at] ^= 1),
             Self::CopiedFrom(other) => bytes = fs::read(other.join(name)).unwrap(),
         }
         fs::write(path, bytes).unwrap();
@@ -139,7 +140,7 @@ fn a_restart_uses_the_files_with_any_memory_limit() {
 /// A store is also poisoned when its disk is full, and a rebuild would then only destroy the checkpoint.
 #[test]
 fn a_poisoned_store_leaves_the_files_alone() {
-    let (genesis, rounds) = history("value", 1, 80);
+    let (genesis, rounds) = history("value", 1, 300);
     let dir = closed_after(&genesis, &rounds);
     let store = open(dir.path());
     prove(&store, None);
@@ -153,10 +154,10 @@ fn a_poisoned_store_leaves_the_files_alone() {
 
 #[test]
 fn files_that_are_wrong_at_the_start_change_no_root_or_proof() {
-    let (genesis, rounds) = history("value", 3, 80);
+    let (genesis, rounds) = history("value", 3, 300);
     let [stale, sound, ahead] = [1, 2, 3].map(|count| closed_after(&genesis, &rounds[..count]));
     // It has the same keys at the same offsets.
-    let foreign = closed_after(&genesis, &history("other", 2, 80).1);
+    let foreign = closed_after(&genesis, &history("other", 2, 300).1);
     let copied = [&stale, &ahead, &foreign].map(|dir| Damage::CopiedFrom(dir.path()));
     for damage in [copied, [Damage::Removed, Damage::Truncated, Damage::Flipped]].concat() {
         for names in [&[CACHE][..], &[CHECKPOINT], &[CACHE, CHECKPOINT]] {
@@ -173,9 +174,9 @@ fn files_that_are_wrong_at_the_start_change_no_root_or_proof() {
 
 #[test]
 fn files_that_are_damaged_while_open_change_no_root_or_proof() {
-    let (genesis, rounds) = history("value", 4, 80);
+    let (genesis, rounds) = history("value", 4, 300);
     let [stale, sound] = [1, 2].map(|count| closed_after(&genesis, &rounds[..count]));
-    let foreign = closed_after(&genesis, &history("other", 2, 80).1);
+    let foreign = closed_after(&genesis, &history("other", 2, 300).1);
     for damage in [
         Damage::CopiedFrom(foreign.path()),
         Damage::Removed,
@@ -198,6 +199,41 @@ fn files_that_are_damaged_while_open_change_no_root_or_proof() {
             rounds[3].apply(&store, &mut Executor::open(&store).unwrap());
         }
     }
+}
+
+/// A restore in place that is interrupted mixes the files of two copies of one directory.
+#[test]
+fn records_of_an_abandoned_history_change_no_root_or_proof() {
+    let [(genesis, kept), (_, lost)] = ["kept", "lost"].map(|value| history(value, 3, 300));
+    let common = closed_after(&genesis, &kept[..1]);
+    let [sound, abandoned] = [&kept, &lost].map(|rounds| {
+        let copy = copy_of(common.path());
+        let store = open(copy.path());
+        rounds[1].apply(&store, &mut Executor::open(&store).unwrap());
+        store.close().unwrap();
+        copy
+    });
+    let stale = fs::read(abandoned.path().join(CACHE)).unwrap();
+    for proves_first in [false, true] {
+        let copy = copy_of(sound.path());
+        let cache = File::options().write(true).open(copy.path().join(CACHE)).unwrap();
+        cache.write_all_at(&stale[..stale.len() - 4096], 0).unwrap();
+        assert!(rebuilds(copy.path(), || {
+            let store = open(copy.path());
+            assert!(!proves_first || prove(&store, None) == kept[1].proof);
+            kept[2].apply(&store, &mut Executor::open(&store).unwrap());
+        }));
+    }
+}
+
+#[test]
+fn a_value_that_the_journal_does_not_vouch_for_gets_no_proof() {
+    let (genesis, rounds) = history("value", 1, 8);
+    let dir = closed_after(&genesis, &rounds);
+    flip_first(dir.path(), Family::State, |key| key.ends_with(b"3"));
+    let query = rounds[0].proof.question.clone();
+    let error = open(dir.path()).prove_state(query, None, None, 200).unwrap_err();
+    assert!(error.to_string().contains("does not match"), "{error}");
 }
 
 #[test]

@@ -202,6 +202,11 @@ impl ReadView<'_> {
         Ok(first.saturating_add(widen(entries_of(first, run).count())))
     }
 
+    /// The error for a key whose stored value or journal entries do not lead to the certified state root.
+    pub(crate) fn unprovable_error(&self, key: &[u8]) -> StoreError {
+        corrupt_record(Family::State, key, RecordCorruption::Dangling)
+    }
+
     /// The error for a journal entry that the block at `height` should have appended, but that is missing.
     pub(crate) fn missing_entry_error(&self, height: Height) -> StoreError {
         corrupt_record(Family::Journal, &schema::height_key(height), RecordCorruption::Dangling)
