@@ -1,6 +1,7 @@
 //! The archive peer: starting it, and the state that its tasks share.
 //!
-//! The server and the Chord driver are async tasks. Repair and following the membership have a thread each.
+//! The server and the Chord driver are async tasks. Repair and following the membership have a thread each. If one of
+//! them panics, the peer stops.
 
 mod accept;
 mod directory;
@@ -11,6 +12,7 @@ mod server;
 mod store;
 
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,6 +25,7 @@ use quipu_client::{ClientError, KnownNetwork, SeedNode};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::block::Block;
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 
 use self::directory::PeerDirectory;
 use self::overlay::Overlay;
@@ -96,6 +99,9 @@ pub enum PeerError {
         /// What stood in the way of one of them.
         reason: String,
     },
+    /// The task with this name has panicked.
+    #[error("the task '{0}' panicked; see the log, and start the peer again")]
+    Panicked(&'static str),
 }
 
 impl PeerError {
@@ -123,6 +129,8 @@ pub struct PeerMetrics {
     pub successors: u64,
     /// Whether the last request for the membership succeeded.
     pub is_ledger_reachable: bool,
+    /// The files of the membership and of the neighbours whose last write failed.
+    pub unsaved_files: u64,
     /// The copies that it has sent to other peers.
     pub sent_segments: u64,
     /// The copies that it has deleted after a hand-over.
@@ -156,6 +164,8 @@ struct Shared {
     stranger_warnings: WarningLimit,
     length_warnings: WarningLimit,
     is_ledger_reachable: AtomicBool,
+    is_membership_unsaved: AtomicBool,
+    are_neighbours_unsaved: AtomicBool,
     under_replicated: AtomicU64,
     sent: AtomicU64,
     handed_over: AtomicU64,
@@ -217,23 +227,35 @@ impl ArchivePeer {
             stranger_warnings: WarningLimit::default(),
             length_warnings: WarningLimit::default(),
             is_ledger_reachable: AtomicBool::new(true),
+            is_membership_unsaved: AtomicBool::new(false),
+            are_neighbours_unsaved: AtomicBool::new(false),
             under_replicated: AtomicU64::new(0),
             sent: AtomicU64::new(0),
             handed_over: AtomicU64::new(0),
         });
-        let endpoint = server::start(&shared, &settings.key, settings.listen)?;
+        let (endpoint, accepting) = server::start(&shared, &settings.key, settings.listen)?;
         shared.ring.set_home(shared.own.clone());
         let runtime = shared.ring.transport.runtime;
-        runtime.spawn(overlay::drive(Arc::clone(&shared)));
-        runtime.spawn(overlay::introduce(Arc::clone(&shared), settings.join, neighbours));
-        runtime.spawn(overlay::warn_if_unreachable(Arc::clone(&shared)));
+        let introduce = overlay::introduce(Arc::clone(&shared), settings.join, neighbours);
         let (finish, outcome) = mpsc::unbounded_channel();
+        for (name, task) in [
+            ("accept", accepting),
+            ("chord", runtime.spawn(overlay::drive(Arc::clone(&shared)))),
+            ("introduce", runtime.spawn(introduce)),
+            (
+                "reachability",
+                runtime.spawn(overlay::warn_if_unreachable(Arc::clone(&shared))),
+            ),
+        ] {
+            runtime.spawn(report_panic(name, task, finish.clone()));
+        }
         let tasks: [(&str, Task); 2] = [("repair", repair::run), ("membership", follow_membership)];
         for (name, task) in tasks {
             let (shared, finish) = (Arc::clone(&shared), finish.clone());
-            let spawned = thread::Builder::new()
-                .name(name.to_owned())
-                .spawn(move || finish.send(task(&shared)));
+            let spawned = thread::Builder::new().name(name.to_owned()).spawn(move || {
+                let ended = catch_unwind(AssertUnwindSafe(|| task(&shared)));
+                finish.send(ended.unwrap_or(Err(PeerError::Panicked(name))))
+            });
             spawned.map_err(PeerError::io("cannot start a thread"))?;
         }
         let (position, segments) = (shared.own.position(), shared.store.firsts().len());
@@ -258,6 +280,10 @@ impl ArchivePeer {
                 free_bytes: shared.store.free_bytes(),
                 successors: shared.overlay.successors().len().try_into().unwrap_or(u64::MAX),
                 is_ledger_reachable: shared.is_ledger_reachable.load(Ordering::Relaxed),
+                unsaved_files: [&shared.is_membership_unsaved, &shared.are_neighbours_unsaved]
+                    .map(|is_unsaved| u64::from(is_unsaved.load(Ordering::Relaxed)))
+                    .iter()
+                    .sum(),
                 sent_segments: shared.sent.load(Ordering::Relaxed),
                 handed_over_segments: shared.handed_over.load(Ordering::Relaxed),
                 failed_checks: shared.reports.total(),
@@ -268,7 +294,7 @@ impl ArchivePeer {
     /// Serves until `stop` resolves or a leaving peer has handed over everything. Then tells its neighbours.
     ///
     /// # Errors
-    /// If the member is revoked, or a leaving peer cannot hand over its segments.
+    /// If the member is revoked, a task panics, or a leaving peer cannot hand over its segments.
     pub async fn run_until(mut self, stop: impl Future<Output = ()>) -> Result<(), PeerError> {
         let outcome = tokio::select! {
             () = stop => Ok(()),
@@ -282,6 +308,12 @@ impl ArchivePeer {
         });
         let _unless_panicked = leaving.await;
         outcome
+    }
+}
+
+async fn report_panic(name: &'static str, task: JoinHandle<()>, finish: mpsc::UnboundedSender<Result<(), PeerError>>) {
+    if task.await.is_err_and(|error| error.is_panic()) {
+        let _peer_has_stopped = finish.send(Err(PeerError::Panicked(name)));
     }
 }
 
@@ -370,7 +402,7 @@ fn agree_on_length(
 
 /// Runs until the nodes refuse this peer's key.
 fn follow_membership(shared: &Shared) -> Result<(), PeerError> {
-    let mut refusals = 0_u32;
+    let (mut refusals, mut unsaved) = (0_u32, None);
     while refusals < REFUSALS_TO_STOP && shared.ledger.membership().member(&shared.own.key()).is_some() {
         thread::sleep(shared.interval.saturating_mul(MEMBERSHIP_INTERVALS));
         let refreshed = shared.ledger.refresh();
@@ -384,12 +416,19 @@ fn follow_membership(shared: &Shared) -> Result<(), PeerError> {
             Ok(Some(block)) => {
                 tracing::info!(height = %block.header().height, "the membership has changed");
                 shared.repairs.request_pass();
-                if let Err(error) = shared.directory.save_membership(&block) {
-                    tracing::error!(%error, "cannot store the membership; after a restart the peer needs a node for it");
-                }
+                unsaved = Some(block);
             }
             Err(error) if was_reachable => tracing::warn!(%error, "cannot follow the membership; keeping the last one"),
             _ => {}
+        }
+        let saved = unsaved
+            .as_ref()
+            .map_or(Ok(()), |block| shared.directory.save_membership(block));
+        let was_unsaved = shared.is_membership_unsaved.swap(saved.is_err(), Ordering::Relaxed);
+        match saved {
+            Ok(()) => unsaved = None,
+            Err(_) if was_unsaved => {}
+            Err(error) => tracing::error!(%error, "cannot store the membership; retrying"),
         }
     }
     Err(PeerError::NotMember(shared.own.key()))

@@ -1,6 +1,7 @@
 //! Runs the Chord state machine: sends its queries, introduces peers to it, and reacts when its neighbours change.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -17,6 +18,8 @@ use crate::ring::Ring;
 /// has left.
 const INTRODUCTION_INTERVALS: u32 = 30;
 
+/// The number of intervals after which a failed write of the neighbours is repeated.
+const SAVE_RETRY_INTERVALS: u32 = 5;
 /// The number of intervals without a predecessor after which the peer is probably unreachable.
 const UNREACHABLE_INTERVALS: u32 = 15;
 
@@ -70,7 +73,7 @@ pub(super) fn check_position_is_free(ring: &Ring, own: &PeerContact) -> Result<(
 
 /// Polls the state machine for ever.
 pub(super) async fn drive(shared: Arc<Shared>) {
-    let (overlay, mut neighbours) = (&shared.overlay, Vec::new());
+    let (overlay, mut neighbours, mut save_at) = (&shared.overlay, Vec::new(), None);
     loop {
         let (queries, current) = {
             let mut chord = overlay.chord.lock();
@@ -95,7 +98,13 @@ pub(super) async fn drive(shared: Arc<Shared>) {
         }
         if current != neighbours {
             neighbours = current;
-            on_new_neighbours(&shared, neighbours.clone()).await;
+            on_new_neighbours(&shared, &neighbours);
+            save_at = Some(Instant::now());
+        }
+        if !neighbours.is_empty() && save_at.is_some_and(|at| at <= Instant::now()) {
+            let is_saved = save_neighbours(&shared, neighbours.clone()).await;
+            let retry_at = Instant::now().checked_add(shared.interval.saturating_mul(SAVE_RETRY_INTERVALS));
+            save_at = retry_at.filter(|_| !is_saved);
         }
         let _or_time_has_passed = tokio::time::timeout(shared.interval, overlay.changed.notified()).await;
     }
@@ -112,7 +121,7 @@ async fn send(shared: &Shared, query: &Query<PeerContact>) -> Option<Response<Pe
     shared.ring.ask(&query.to, Some(from), query.request).await
 }
 
-async fn on_new_neighbours(shared: &Arc<Shared>, neighbours: Vec<PeerContact>) {
+fn on_new_neighbours(shared: &Shared, neighbours: &[PeerContact]) {
     let successor = neighbours.first().map(ToString::to_string);
     tracing::info!(
         successor,
@@ -120,13 +129,18 @@ async fn on_new_neighbours(shared: &Arc<Shared>, neighbours: Vec<PeerContact>) {
         "the neighbours on the ring have changed"
     );
     shared.repairs.request_pass();
-    if !neighbours.is_empty() {
-        let shared = Arc::clone(shared);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || shared.directory.save_neighbours(&neighbours)).await
-        {
-            tracing::warn!(%error, "cannot store the neighbours; after a restart the peer needs --join");
-        }
+}
+
+/// Returns whether the write has succeeded.
+async fn save_neighbours(shared: &Arc<Shared>, neighbours: Vec<PeerContact>) -> bool {
+    let owner = Arc::clone(shared);
+    let saved = tokio::task::spawn_blocking(move || owner.directory.save_neighbours(&neighbours)).await;
+    let is_saved = matches!(saved, Ok(Ok(())));
+    let was_unsaved = shared.are_neighbours_unsaved.swap(!is_saved, Ordering::Relaxed);
+    if !was_unsaved && let Ok(Err(error)) = saved {
+        tracing::warn!(%error, "cannot store the neighbours; retrying");
     }
+    is_saved
 }
 
 /// Introduces the configured peers and the neighbours from before the start, for ever.

@@ -17,7 +17,7 @@ use quipu_client::transport::quic;
 use quipu_client::transport::tls::{TlsIdentity, proven_key};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::store::Uploader;
 use super::{PeerError, Shared, accept};
@@ -59,7 +59,11 @@ impl WarningLimit {
 type Connections = Mutex<HashMap<PublicKey, VecDeque<Connection>>>;
 
 /// Binds the socket and starts to serve.
-pub(super) fn start(shared: &Arc<Shared>, key: &SecretKey, listen: SocketAddr) -> Result<quinn::Endpoint, PeerError> {
+pub(super) fn start(
+    shared: &Arc<Shared>,
+    key: &SecretKey,
+    listen: SocketAddr,
+) -> Result<(quinn::Endpoint, JoinHandle<()>), PeerError> {
     let runtime = shared.ring.transport.runtime;
     let _context = runtime.enter();
     let tls = TlsIdentity::new(key).and_then(|identity| identity.server(&[ALPN]));
@@ -79,8 +83,8 @@ pub(super) fn start(shared: &Arc<Shared>, key: &SecretKey, listen: SocketAddr) -
         .transport
         .local
         .get_or_init(|| (shared.own.address().to_owned(), local));
-    runtime.spawn(accept_connections(Arc::clone(shared), endpoint.clone()));
-    Ok(endpoint)
+    let accepting = runtime.spawn(accept_connections(Arc::clone(shared), endpoint.clone()));
+    Ok((endpoint, accepting))
 }
 
 async fn accept_connections(shared: Arc<Shared>, endpoint: quinn::Endpoint) {

@@ -55,6 +55,11 @@ pub const PEER_CATALOGUE: &[PeerMetric] = &[
         "1 if the last request for the membership succeeded",
         |peer| u64::from(peer.is_ledger_reachable),
     ),
+    metric(
+        "quipu_ring_unsaved_files",
+        "Files of the membership and of the neighbours whose last write failed",
+        |peer| peer.unsaved_files,
+    ),
     metric("quipu_ring_sent_segments_total", "Copies made on other peers", |peer| {
         peer.sent_segments
     }),

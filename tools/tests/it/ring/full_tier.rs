@@ -120,3 +120,21 @@ fn the_history_survives_the_loss_of_an_organisation_and_a_corrupt_peer() {
     });
     assert!(consortium.holders().len() >= segments);
 }
+
+#[test]
+#[ignore = "full tier"]
+fn a_peer_shows_the_files_that_it_cannot_write_and_writes_them_later() {
+    let mut consortium = Consortium::found(&ORGANISATIONS[..2]);
+    consortium.start("acme-0", ROOMY);
+    let files = ["membership.block", "neighbours"].map(|name| consortium.path(&format!("peers/acme-0/{name}")));
+    wait_until("the peer has stored the membership", || files[0].is_file());
+    std::fs::remove_file(&files[0]).unwrap();
+    files.iter().for_each(|file| std::fs::create_dir(file).unwrap());
+    consortium.start("acme-1", ROOMY);
+    consortium.change("member revoke clerk-bank");
+    let unsaved = || consortium.metric("acme-0", "quipu_ring_unsaved_files");
+    wait_until("both writes have failed", || unsaved() == 2);
+    files.iter().for_each(|file| std::fs::remove_dir(file).unwrap());
+    wait_until("both files are written", || unsaved() == 0);
+    assert!(files.iter().all(|file| file.is_file()));
+}
