@@ -26,7 +26,7 @@ use crate::telemetry::archive::ArchiveStats;
 #[derive(Clone)]
 pub(crate) struct NodeArchive {
     pub(crate) config: Arc<ArchiveConfig>,
-    /// The node's directory, which also takes the temporary files.
+    /// The node's directory, against which relative paths are resolved.
     pub(crate) dir: PathBuf,
     pub(crate) network: NetworkId,
     pub(crate) stats: Arc<ArchiveStats>,

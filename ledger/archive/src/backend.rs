@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use directory::TEMPORARY_PREFIX;
+use quipu_crypto::hash::Hash;
 pub use s3::{S3Addressing, S3Credentials, S3Encryption, S3Settings};
 
 use crate::error::ArchiveError;
+use crate::name::SegmentName;
 
 /// The maximum number of files in a listing. That many full segments hold ten billion blocks.
 pub(crate) const MAX_LISTED: usize = 10_000_000;
@@ -48,11 +50,33 @@ pub trait Backend: fmt::Display + Send + Sync {
     /// If `contents` or the storage fails. The file is then either unchanged or complete.
     fn write(&self, name: &str, contents: &mut dyn Read) -> io::Result<()>;
 
+    /// Like [`Self::write`], for a segment. Storage that makes several copies can read the segment once for each, and
+    /// needs no temporary file.
+    ///
+    /// # Errors
+    /// Like [`Self::write`].
+    fn write_segment(&self, segment: &SegmentUpload<'_>) -> io::Result<()> {
+        self.write(&segment.name.to_string(), &mut (segment.contents)()?)
+    }
+
     /// Deletes a file. Some storage also succeeds if the file does not exist.
     ///
     /// # Errors
     /// If the storage fails.
     fn delete(&self, name: &str) -> io::Result<()>;
+}
+
+/// A segment that a writer is storing.
+#[non_exhaustive]
+pub struct SegmentUpload<'a> {
+    /// The segment's range.
+    pub name: SegmentName,
+    /// The size of its file in bytes.
+    pub bytes: u64,
+    /// The same as [`Segment::index_checksum`](crate::Segment::index_checksum).
+    pub index_checksum: Hash,
+    /// Starts to read the file from its beginning. An earlier reader must not be used afterwards.
+    pub contents: &'a dyn Fn() -> io::Result<Box<dyn Read + 'a>>,
 }
 
 /// A file in a listing.

@@ -30,8 +30,8 @@ mod writer;
 
 pub use archive::{Archive, Listing, SegmentEntry};
 pub use backend::{
-    Backend, Location, S3Addressing, S3Credentials, S3Encryption, S3Settings, StoredObject, TEMPORARY_PREFIX,
-    directory_backend, directory_backend_with_timeout,
+    Backend, Location, S3Addressing, S3Credentials, S3Encryption, S3Settings, SegmentUpload, StoredObject,
+    TEMPORARY_PREFIX, directory_backend, directory_backend_with_timeout,
 };
 pub use error::ArchiveError;
 pub use manifest::{MANIFEST_FILE, initial_manifest};

@@ -4,11 +4,13 @@
 //! delete the shorter segment that it replaces. A writer that is killed at any point therefore leaves a valid archive.
 
 mod draft;
+mod frames;
 
 use std::collections::VecDeque;
+use std::io::{self, Read, Seek as _};
+use std::iter;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use std::{io, iter};
 
 use quipu_crypto::id::Height;
 use quipu_ledger::certificate::Certificate;
@@ -16,12 +18,15 @@ use quipu_ledger::recorded::{ChainContext, RecordedBlock};
 use quipu_ledger::verify::FindingKind;
 
 use self::draft::{Draft, DraftBlock};
+use self::frames::{Frames, ReadBlock};
 use crate::archive::Archive;
+use crate::backend::SegmentUpload;
 use crate::error::{ArchiveError, at_block};
 use crate::name::SegmentName;
 use crate::reader::{SegmentReader, check_neighbours};
 use crate::seal::{MAX_SEAL_BLOCKS, Seal};
-use crate::segment::format::{self, FrameEntry};
+use crate::segment::format::{self, FrameEntry, TITLE};
+use crate::segment::to_u64;
 
 /// The least time between two updates of the manifest after full segments. Some object stores allow only one write a
 /// second to each object.
@@ -29,10 +34,10 @@ const MANIFEST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Appends committed blocks to an archive, and stores each segment as soon as it is full and a certificate covers it.
 ///
-/// It keeps the frames of unfinished segments in temporary files. After an error, drop the writer and open a new one.
+/// After an error, drop the writer and open a new one.
 pub struct ArchiveWriter {
     archive: Archive,
-    scratch: PathBuf,
+    frames: FrameStorage,
     /// The context after the last block that was pushed or already stored.
     context: Option<ChainContext>,
     /// The segments that are not stored in full yet, in chain order.
@@ -45,6 +50,14 @@ pub struct ArchiveWriter {
     totals: WriterTotals,
     /// When the writer was opened, or last brought the manifest up to date.
     counted_at: Instant,
+}
+
+/// Where a writer gets the frames of a segment when it uploads it.
+enum FrameStorage {
+    /// From a temporary file in this directory.
+    Scratch(PathBuf),
+    /// From the caller's chain.
+    Chain(Box<ReadBlock>),
 }
 
 /// What a writer has uploaded.
@@ -64,13 +77,29 @@ impl ArchiveWriter {
     /// # Errors
     /// If that segment is damaged, or the storage or the scratch directory fails.
     pub fn open(archive: Archive, scratch: &Path) -> Result<Self, ArchiveError> {
+        Self::open_with(archive, FrameStorage::Scratch(scratch.to_owned()))
+    }
+
+    /// Like [`Self::open`], but uses no disk space: during an upload, the writer reads the blocks again through
+    /// `read_block`. That must supply every block that was pushed and is above [`Self::stored`].
+    ///
+    /// # Errors
+    /// If the segment at which the writer continues is damaged, or the storage fails.
+    pub fn open_streaming(
+        archive: Archive,
+        read_block: impl Fn(Height) -> io::Result<RecordedBlock> + Send + Sync + 'static,
+    ) -> Result<Self, ArchiveError> {
+        Self::open_with(archive, FrameStorage::Chain(Box::new(read_block)))
+    }
+
+    fn open_with(archive: Archive, frames: FrameStorage) -> Result<Self, ArchiveError> {
         let listing = archive.list()?;
         let names = listing.segments.iter().map(|entry| entry.name);
         let ends = iter::once(Height::ZERO).chain(names.clone().map(|name| name.last.next()));
         let after_gaps = names.zip(ends).filter(|(name, end)| name.first != *end);
         let mut writer = Self {
             archive,
-            scratch: scratch.to_owned(),
+            frames,
             context: None,
             drafts: VecDeque::new(),
             certified: None,
@@ -85,8 +114,8 @@ impl ArchiveWriter {
         Ok(writer)
     }
 
-    /// Takes the context from the last segment. The frames of a short one are copied, because the caller may have pruned
-    /// those blocks.
+    /// Takes the context from the last segment. A short one becomes the first draft, because the caller may have pruned
+    /// its blocks.
     fn resume(&mut self, mut reader: SegmentReader) -> Result<(), ArchiveError> {
         let name = reader.segment().name();
         self.stored = Some(name.last);
@@ -228,8 +257,11 @@ impl ArchiveWriter {
         })?;
         let full = self.archive.segment_length().segment_of(height);
         if self.drafts.back().is_none_or(|draft| draft.full != full) {
-            let draft = Draft::new(full, self.context.clone(), &self.scratch);
-            self.drafts.push_back(draft.map_err(ArchiveError::Scratch)?);
+            let file = match &self.frames {
+                FrameStorage::Scratch(dir) => Some(tempfile::tempfile_in(dir).map_err(ArchiveError::Scratch)?),
+                FrameStorage::Chain(_) => None,
+            };
+            self.drafts.push_back(Draft::new(full, self.context.clone(), file));
         }
         let block = DraftBlock {
             context: context.clone(),
@@ -321,9 +353,34 @@ impl ArchiveWriter {
             certificate,
         };
         let index = draft.index(name.last, seal).map_err(ArchiveError::Refused)?;
-        let mut contents = draft.contents(&index).map_err(ArchiveError::Scratch)?;
-        let written = self.archive.backend.write(&name.to_string(), &mut contents);
+        let too_large = || ArchiveError::Scratch(io::Error::other("its index would be too large"));
+        let tail = index.encode_with_trailer().ok_or_else(too_large)?;
+        let (_, _, index_checksum) = format::split_trailer(&tail).ok_or_else(too_large)?;
+        let frame_bytes: u64 = index.frames.iter().map(|frame| u64::from(frame.length)).sum();
+        let written = self.archive.backend.write_segment(&SegmentUpload {
+            name,
+            bytes: frame_bytes.saturating_add(to_u64(TITLE.len().saturating_add(tail.len()))),
+            index_checksum,
+            contents: &|| {
+                let frames = self.read_frames(draft)?.take(frame_bytes);
+                Ok(Box::new(TITLE.as_slice().chain(frames).chain(tail.as_slice())))
+            },
+        });
         written.map_err(|error| self.archive.unavailable(error))
+    }
+
+    /// The frames of `draft`, from its first block on.
+    fn read_frames<'w>(&'w self, draft: &'w Draft) -> io::Result<Box<dyn Read + 'w>> {
+        if let FrameStorage::Chain(read_block) = &self.frames {
+            let frames = Frames::new(read_block.as_ref(), &self.archive, self.stored, &draft.blocks);
+            return Ok(Box::new(frames));
+        }
+        let mut file = draft
+            .file
+            .as_ref()
+            .expect("with a scratch directory, every draft has a file");
+        file.rewind()?;
+        Ok(Box::new(file))
     }
 
     /// Reads the whole segment with the block `last`, and returns its size.

@@ -9,14 +9,15 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use quipu_archive::{
-    Archive, Backend, MANIFEST_FILE, Segment, SegmentName, StoredObject, directory_backend, initial_manifest,
+    Archive, Backend, MANIFEST_FILE, Segment, SegmentName, SegmentUpload, StoredObject, directory_backend,
+    initial_manifest,
 };
 use quipu_crypto::id::Height;
 
 use crate::claims::Choice;
 use crate::protocol::{Held, Refusal};
 use crate::ring::Ring;
-use crate::spread::LocalCopy;
+use crate::spread::{LocalCopy, OpenCopy, rewound};
 use crate::transport::CallError;
 use crate::verify::VerifyError;
 
@@ -55,7 +56,8 @@ impl Ring {
         result
     }
 
-    fn write_segment(&self, name: SegmentName, contents: &mut dyn Read) -> io::Result<()> {
+    /// Stores a segment that can be read only once, by way of a temporary file.
+    fn write_buffered(&self, name: SegmentName, contents: &mut dyn Read) -> io::Result<()> {
         let scratch = tempfile::tempdir_in(&self.scratch)?;
         let path = scratch.path().join(name.to_string());
         let mut file = File::create_new(&path)?;
@@ -66,9 +68,15 @@ impl Ring {
         let held = Held::of(&segment.ok_or(ErrorKind::InvalidData)?);
         // The open file outlives its name, so a writer that is killed during the upload leaves nothing behind.
         drop(scratch);
+        self.place(held, &|| rewound(&file))
+    }
+
+    /// Uploads a segment to the peers that should hold it.
+    fn place(&self, held: Held, contents: OpenCopy<'_>) -> io::Result<()> {
+        let name = held.name;
         let placement = self.spread(&LocalCopy {
             held,
-            file: Some(&file),
+            contents: Some(contents),
             owner: None,
         })?;
         if placement.copies.is_empty() {
@@ -128,7 +136,16 @@ impl Backend for Ring {
             return Ok(());
         }
         let name = SegmentName::parse(name, self.segment_length()?).ok_or(ErrorKind::InvalidInput)?;
-        self.write_segment(name, contents)
+        self.write_buffered(name, contents)
+    }
+
+    fn write_segment(&self, segment: &SegmentUpload<'_>) -> io::Result<()> {
+        let held = Held {
+            name: segment.name,
+            bytes: segment.bytes,
+            checksum: segment.index_checksum,
+        };
+        self.place(held, segment.contents)
     }
 
     fn delete(&self, _: &str) -> io::Result<()> {

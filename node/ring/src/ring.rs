@@ -42,7 +42,8 @@ pub struct RingSettings {
     pub key: SecretKey,
     /// The source of the membership and of block hashes.
     pub ledger: Arc<dyn Ledger>,
-    /// The directory in which a writer keeps a segment while it uploads it.
+    /// The directory in which [`Backend::write`](quipu_archive::Backend::write) keeps a segment while it uploads it. An
+    /// `ArchiveWriter` does not use it.
     pub scratch: PathBuf,
     /// Called for each copy that fails a check. The read continues with another copy.
     pub on_damage: Box<dyn Fn(&Damage) + Send + Sync>,

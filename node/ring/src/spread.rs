@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, Seek as _};
+use std::io::{self, Read, Seek as _};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,11 +18,20 @@ use crate::transport::CallError;
 const MAX_BUSY_WAIT: Duration = Duration::from_secs(60);
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// Starts to read a local copy from its beginning.
+pub(crate) type OpenCopy<'a> = &'a dyn Fn() -> io::Result<Box<dyn Read + 'a>>;
+
+/// Reads `file` from its beginning.
+pub(crate) fn rewound(mut file: &File) -> io::Result<Box<dyn Read + '_>> {
+    file.rewind()?;
+    Ok(Box::new(file))
+}
+
 /// A local copy that is to be placed.
 pub(crate) struct LocalCopy<'a> {
     pub(crate) held: Held,
     /// `None` if the copy is damaged or unreadable.
-    pub(crate) file: Option<&'a File>,
+    pub(crate) contents: Option<OpenCopy<'a>>,
     /// The peer that has the copy, and whether that may keep it. `None` for a writer.
     pub(crate) owner: Option<(&'a PeerContact, bool)>,
 }
@@ -49,7 +58,7 @@ impl Ring {
     pub(crate) fn spread(&self, local: &LocalCopy<'_>) -> io::Result<Placement> {
         let mut survey = self.survey(local.held.name.first)?;
         let (mut neighbours, mut candidates) = (Vec::<Neighbour>::new(), Vec::<Candidate<String>>::new());
-        let (mut placement, mut own, mut may_send) = (Placement::default(), None, local.file.is_some());
+        let (mut placement, mut own, mut may_send) = (Placement::default(), None, local.contents.is_some());
         loop {
             while !quipu_chord::is_enough(&candidates)
                 && let Some(neighbour) = survey.next()?
@@ -79,13 +88,13 @@ impl Ring {
             }
             let repair = quipu_chord::next_repair(&candidates, own);
             placement.is_surplus = matches!(repair, Repair::HandOver);
-            let (Repair::SendTo(index), Some(file)) = (repair, local.file.filter(|_| may_send)) else {
+            let (Repair::SendTo(index), Some(open)) = (repair, local.contents.filter(|_| may_send)) else {
                 break;
             };
             let Some((neighbour, candidate)) = neighbours.get_mut(index).zip(candidates.get_mut(index)) else {
                 break;
             };
-            let sent = self.send(neighbour, local.held, file, &mut placement);
+            let sent = self.send(neighbour, local.held, open, &mut placement);
             candidate.copy = placement.state(&neighbour.peer, sent);
         }
         placement.finish(&neighbours, &candidates, own);
@@ -117,15 +126,15 @@ impl Ring {
         &self,
         neighbour: &mut Neighbour,
         local: Held,
-        mut file: &File,
+        open: OpenCopy<'_>,
         placement: &mut Placement,
     ) -> Result<CopyState, String> {
         let started = Instant::now();
         loop {
-            file.rewind().map_err(|error| error.to_string())?;
+            let mut contents = open().map_err(|error| error.to_string())?;
             match self
                 .transport
-                .store(&neighbour.peer, local.name, local.bytes, &mut file)
+                .store(&neighbour.peer, local.name, local.bytes, &mut contents)
             {
                 Ok(()) => break,
                 Err(CallError::Refused(Refusal::Busy)) if started.elapsed() < MAX_BUSY_WAIT => {

@@ -1,9 +1,11 @@
 //! The archiver thread, which copies executed blocks to the archive.
 //!
-//! It keeps no state on disk. After any error it opens the archive again, and continues where the archive ends or has
-//! its first gap. That also covers other nodes that write to the same place, and a place that has lost files.
+//! It writes nothing to the node's disk, so that it can free a full one. After any error it opens the archive again, and
+//! continues where the archive ends or has its first gap. That also covers other nodes that write to the same place, and
+//! a place that has lost files.
 
 use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -16,6 +18,7 @@ use quipu_ledger::store::schema::Family;
 use quipu_ledger::store::{RecordCorruption, Store, StoreError};
 
 use super::{ArchivingError, NodeArchive};
+use crate::telemetry::status::SharedStatus;
 
 /// The longest pause between two looks at the chain.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,6 +42,7 @@ pub(crate) struct Archiver {
     pub(crate) archive: NodeArchive,
     /// A handle without an archive.
     pub(crate) store: Store,
+    pub(crate) status: Arc<SharedStatus>,
 }
 
 impl Archiver {
@@ -95,7 +99,9 @@ impl Archiver {
             if let Some(certificate) = certificate {
                 self.write(&mut writer, |writer| writer.certify(&certificate))?;
             }
-            if tail.is_due(self.interval()) && self.write(&mut writer, ArchiveWriter::flush)? {
+            // While the disk is full, the segment cannot grow, and only archived blocks can be pruned.
+            let is_due = tail.is_due(self.interval()) || self.status.disk_full().is_some();
+            if is_due && self.write(&mut writer, ArchiveWriter::flush)? {
                 tail.on_stored();
             }
             writer.update_manifest_if_due()?;
@@ -114,7 +120,9 @@ impl Archiver {
         }
         let length = self.archive.config.segment_length()?;
         let archive = Archive::open_or_create(Arc::clone(backend), self.archive.network, length)?;
-        Ok(ArchiveWriter::open(archive, &self.archive.dir)?)
+        let store = self.store.clone();
+        let read_block = move |height| read_own(&store, height).map_err(io::Error::other);
+        Ok(ArchiveWriter::open_streaming(archive, read_block)?)
     }
 
     fn check_nothing_is_lost(&self, backend: &Arc<dyn Backend>, writer: &ArchiveWriter) -> Result<(), ArchivingError> {
@@ -138,7 +146,7 @@ impl Archiver {
 
     fn push_next(&self, writer: &mut ArchiveWriter, tail: &mut ShortSegment) -> Result<(), ArchivingError> {
         let height = writer.next_height();
-        let recorded = self.read_own(height)?;
+        let recorded = read_own(&self.store, height)?;
         self.write(writer, |writer| writer.push(&recorded))?;
         if let Some(certificate) = self.store.certificate(height)? {
             self.write(writer, |writer| writer.certify(&certificate))?;
@@ -148,24 +156,6 @@ impl Archiver {
         }
         tail.bytes = tail.bytes.saturating_add(recorded.block().size());
         Ok(())
-    }
-
-    fn read_own(&self, height: Height) -> Result<RecordedBlock, ArchivingError> {
-        if self.store.check_known(height, height).is_err() {
-            return Err(ArchivingError::NotBackfilled(height));
-        }
-        let block = match self.store.block(height) {
-            Err(StoreError::NotHere { .. }) => return Err(ArchivingError::Pruned(height)),
-            block => block?,
-        };
-        let results = self.store.view()?.results(height)?;
-        let outcomes = results.map_or_else(Vec::new, |results| results.outcomes);
-        let recorded = block.and_then(|block| RecordedBlock::new(block, outcomes).ok());
-        Ok(recorded.ok_or_else(|| StoreError::DamagedRecord {
-            family: Family::Results.name(),
-            key: height.to_string(),
-            error: RecordCorruption::Dangling,
-        })?)
     }
 
     /// Makes one call of the writer and publishes its progress. Returns whether it stored a segment.
@@ -187,6 +177,24 @@ impl Archiver {
         }
         Ok(has_stored)
     }
+}
+
+fn read_own(store: &Store, height: Height) -> Result<RecordedBlock, ArchivingError> {
+    if store.check_known(height, height).is_err() {
+        return Err(ArchivingError::NotBackfilled(height));
+    }
+    let block = match store.block(height) {
+        Err(StoreError::NotHere { .. }) => return Err(ArchivingError::Pruned(height)),
+        block => block?,
+    };
+    let results = store.view()?.results(height)?;
+    let outcomes = results.map_or_else(Vec::new, |results| results.outcomes);
+    let recorded = block.and_then(|block| RecordedBlock::new(block, outcomes).ok());
+    Ok(recorded.ok_or_else(|| StoreError::DamagedRecord {
+        family: Family::Results.name(),
+        key: height.to_string(),
+        error: RecordCorruption::Dangling,
+    })?)
 }
 
 /// Decides when to store the incomplete last segment. Each time uploads all of it, so a large one must grow by half

@@ -1,8 +1,7 @@
-//! A segment that is being written: its frames in a temporary file, and what its index needs of each block.
+//! A segment that is being written: what its index needs of each block, and optionally its frames in a temporary file.
 
 use std::fs::File;
-use std::io::{self, Cursor, Read, Seek as _, SeekFrom, Write as _};
-use std::path::Path;
+use std::io::{self, Seek as _, SeekFrom, Write as _};
 
 use quipu_crypto::id::Height;
 use quipu_crypto::merkle;
@@ -13,15 +12,14 @@ use quipu_ledger::verify::AuditFinding;
 
 use crate::name::SegmentName;
 use crate::seal::{FollowingBlock, RecordedResults, Seal};
-use crate::segment::format::{FrameEntry, Index, TITLE};
-use crate::segment::to_u64;
+use crate::segment::format::{FrameEntry, Index};
 
 pub(super) struct Draft {
     /// The range of the segment once it is full.
     pub(super) full: SegmentName,
     start: Option<ChainContext>,
-    /// The title and the frames.
-    file: File,
+    /// The frames, unless the writer can produce them again.
+    pub(super) file: Option<File>,
     pub(super) blocks: Vec<DraftBlock>,
 }
 
@@ -44,21 +42,21 @@ impl DraftBlock {
 }
 
 impl Draft {
-    pub(super) fn new(full: SegmentName, start: Option<ChainContext>, scratch: &Path) -> io::Result<Self> {
-        let mut file = tempfile::tempfile_in(scratch)?;
-        file.write_all(TITLE)?;
+    pub(super) const fn new(full: SegmentName, start: Option<ChainContext>, file: Option<File>) -> Self {
         let blocks = Vec::new();
-        Ok(Self {
+        Self {
             full,
             start,
             file,
             blocks,
-        })
+        }
     }
 
     pub(super) fn push(&mut self, block: DraftBlock, frame: &[u8]) -> io::Result<()> {
-        self.file.seek(SeekFrom::End(0))?;
-        self.file.write_all(frame)?;
+        if let Some(file) = &mut self.file {
+            file.seek(SeekFrom::End(0))?;
+            file.write_all(frame)?;
+        }
         self.blocks.push(block);
         Ok(())
     }
@@ -91,16 +89,5 @@ impl Draft {
             frames: blocks().map(|block| block.frame).collect(),
             seal,
         })
-    }
-
-    /// The bytes of the segment with `index`.
-    pub(super) fn contents(&self, index: &Index) -> io::Result<impl Read> {
-        let end = index.encode_with_trailer();
-        let end = end.ok_or_else(|| io::Error::other("its index would be too large"))?;
-        let frames: u64 = index.frames.iter().map(|frame| u64::from(frame.length)).sum();
-        (&self.file).rewind()?;
-        Ok((&self.file)
-            .take(frames.saturating_add(to_u64(TITLE.len())))
-            .chain(Cursor::new(end)))
     }
 }

@@ -26,6 +26,7 @@ mod s3;
 mod s3_answers;
 mod s3_faults;
 mod storage_faults;
+mod streaming;
 mod writers;
 
 use quipu_fixtures::{fixture, generated};

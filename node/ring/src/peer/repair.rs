@@ -18,7 +18,7 @@ use super::{PeerError, Shared};
 use crate::choice::random;
 use crate::claims::HeldCopy;
 use crate::protocol::{Damage, Held};
-use crate::spread::{LocalCopy, Placement};
+use crate::spread::{LocalCopy, OpenCopy, Placement, rewound};
 use crate::verify::VerifyError;
 
 /// The number of intervals between two passes, and that number while a segment lacks copies.
@@ -151,9 +151,11 @@ fn repair(shared: &Shared, first: Height) -> io::Result<Option<Placement>> {
         return Ok(None);
     };
     let file = copy.fault.is_none().then(|| shared.store.file(copy.held.name));
+    let file = file.transpose()?;
+    let open = file.as_ref().map(|file| move || rewound(file));
     let placement = shared.ring.spread(&LocalCopy {
         held: copy.held,
-        file: file.transpose()?.as_ref(),
+        contents: open.as_ref().map(|open| -> OpenCopy<'_> { open }),
         owner: Some((&shared.own, !shared.is_leaving)),
     })?;
     shared.sent.fetch_add(placement.sent, Ordering::Relaxed);

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use quipu_archive::{Backend as _, SegmentName};
+use quipu_archive::{Archive, ArchiveWriter, Backend as _, SegmentName, SegmentReader, directory_backend};
 use quipu_client::KnownNetwork;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
@@ -53,6 +53,23 @@ fn with_archived_chain() -> Consortium {
     consortium
 }
 
+/// Copies [`SECOND`] from the directory to the ring, without a place for temporary files.
+fn stream_second_segment(consortium: &Consortium) {
+    let mut settings = client_settings(consortium, "clerk-bank.key");
+    settings.scratch = consortium.path("absent");
+    let ring = Archive::open(Arc::new(Ring::new(settings).unwrap())).unwrap();
+    let source = Archive::open(directory_backend(&consortium.path("archive"))).unwrap();
+    let mut sealed = SegmentReader::new(source.segment(SECOND.last).unwrap()).unwrap();
+    while sealed.next_block().unwrap().is_some() {}
+    let read_block = move |height| Ok(source.segment(height).unwrap().block(height).unwrap());
+    let mut writer = ArchiveWriter::open_streaming(ring, read_block.clone()).unwrap();
+    while writer.stored() < Some(SECOND.last) {
+        let height = writer.next_height();
+        writer.push(&read_block(height).unwrap()).unwrap();
+        writer.certify(sealed.certificate().unwrap()).unwrap();
+    }
+}
+
 #[test]
 fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
     let mut consortium = with_archived_chain();
@@ -84,7 +101,7 @@ fn a_peer_stores_only_segments_of_the_chain_and_only_within_its_limit() {
             "{error}"
         );
     }
-    store(&second, sound(&second)).unwrap();
+    stream_second_segment(&consortium);
     assert_eq!(Vec::from_iter(consortium.files("acme-0")), [first, &second]);
 
     let refused = consortium.run(&format!("archive create archive --to {}", consortium.place("acme-0")));
