@@ -189,6 +189,8 @@ impl BackupManifest {
             };
             mismatches.extend(mismatch.map(|mismatch| (name.clone(), mismatch)));
         }
+        // The directory may be a mount point.
+        on_disk.remove("lost+found");
         mismatches.extend(on_disk.into_keys().map(|name| (name, FileMismatch::Unknown)));
         Ok(mismatches.into_iter().collect())
     }

@@ -23,6 +23,7 @@ pub use certified_tip::CertifiedTip;
 pub use chunk::Chunk;
 pub use download::{NextFetch, SnapshotDownload};
 pub use header_batch::{ChainExtension, HeaderBatchError};
+pub use install::finish_install;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 pub use restore::RestoreOutcome;

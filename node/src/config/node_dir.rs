@@ -78,9 +78,9 @@ pub enum InitError {
     },
     /// The data directory was emptied, or was not created by `init`.
     #[error(
-        "{path} does not exist: this data directory was emptied, or was not created by `quipu-node init`. A \
-         node cannot restart with an empty data directory; create a new node with `quipu-node init` and \
-         have it added to the network"
+        "{path} does not exist: this data directory was emptied, or was not created by `quipu-node init`. If \
+         it is on another volume, mount that. A node cannot restart with an empty data directory; create a new \
+         node with `quipu-node init` and have it added to the network"
     )]
     NoIncarnation {
         /// The path of the missing incarnation file.

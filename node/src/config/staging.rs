@@ -39,10 +39,7 @@ impl Staging {
     pub fn create(dir: &Path) -> io::Result<Self> {
         let is_missing = |path: &&Path| !path.as_os_str().is_empty() && path.symlink_metadata().is_err();
         let created = dir.ancestors().take_while(is_missing).map(Path::to_owned).collect();
-        if dir.is_symlink() && !dir.try_exists()? {
-            let text = "it is a symbolic link to a directory that does not exist; create that directory first";
-            return Err(io::Error::new(ErrorKind::NotFound, text));
-        }
+        check_link(dir)?;
         fs::create_dir_all(dir)?;
         let lock = File::open(dir)?;
         // Other errors mean that the file system cannot lock a directory, as on NFS.
@@ -88,6 +85,7 @@ impl Staging {
         if !exists(&target)? {
             return fs::create_dir(staged);
         }
+        check_link(&target)?;
         if !target.is_dir() || !is_vacant(&target, &[])? {
             return Err(already_exists(&target));
         }
@@ -228,6 +226,15 @@ fn chown_tree(staged: &Path, owner: &fs::Metadata) -> io::Result<()> {
     let mut children_first = paths.iter().rev();
     Ok(children_first
         .try_for_each(|path| rustix::fs::chownat(&anchor, path, user, group, AtFlags::SYMLINK_NOFOLLOW))?)
+}
+
+/// Fails if `dir` is a dangling link, as to a volume that is not mounted.
+fn check_link(dir: &Path) -> io::Result<()> {
+    if dir.is_symlink() && !dir.try_exists()? {
+        let text = "it is a symbolic link to a directory that does not exist; create that directory first";
+        return Err(io::Error::new(ErrorKind::NotFound, text));
+    }
+    Ok(())
 }
 
 fn is_vacant(dir: &Path, allowed: &[&str]) -> io::Result<bool> {

@@ -7,8 +7,8 @@
 //!
 //! The ledger crate verifies the downloaded data, and [`SyncPeers`] chooses the peer to download from.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,9 +27,9 @@ use tokio::sync::oneshot;
 
 use super::identity::NodeIdentity;
 use super::{PreparedNode, StartError, identity, initial_status, syncing_service};
-use crate::config::node_dir::INCARNATION_FILE;
 use crate::config::{DATA_DIR, STATE_SYNC_DIR};
 use crate::evidence;
+use crate::sync::lag_monitor::{CATCH_UP_TASK, clear_download};
 use crate::sync::peer_set::{SyncEnvironment, SyncPeers};
 use crate::telemetry::status::SharedStatus;
 
@@ -62,10 +62,15 @@ pub(super) async fn run(
     node_identity: &NodeIdentity,
     store: Store,
 ) -> Result<Store, StartError> {
-    let dir = prepared.dir.join(STATE_SYNC_DIR);
+    let dir = download_dir(prepared);
+    adopt_outer_download(&prepared.dir.join(STATE_SYNC_DIR), &dir);
+    if prepared.config.history.snapshot_blocks == 0 {
+        let _usually_absent = std::fs::remove_dir_all(&dir);
+        return Ok(store);
+    }
     // A node that found its identity in its own chain has run before. It skips state sync, unless the lag monitor or an
     // earlier attempt has left the sync directory.
-    if !is_possible(prepared) || (node_identity.peer_membership.is_none() && !dir.exists()) {
+    if node_identity.peer_membership.is_none() && !dir.exists() {
         return Ok(store);
     }
     let store_error = |message: String| StartError::Store {
@@ -113,9 +118,9 @@ pub(super) async fn run(
     listener.close(CloseCode::Stopping).await;
     wait_for_port(prepared.config.listen).await;
     let data = prepared.dir.join(DATA_DIR);
-    match store? {
+    let failure = match store? {
         Ok(Some(store)) => return Ok(store),
-        Ok(None) => {}
+        Ok(None) => None,
         Err(error @ StateSyncError::Conflict(_)) => {
             let message = error.to_string();
             return Err(StartError::Store { data, message });
@@ -123,11 +128,40 @@ pub(super) async fn run(
         Err(error) if error.is_upgrade_needed() => return Err(StartError::Halted(error.to_string())),
         // The node's own store is intact. Delete the failed download, which may have filled the disk.
         Err(error) => {
-            tracing::error!(%error, "state sync failed; catching up by replication instead");
             clear_download(&dir);
+            Some(error)
         }
+    };
+    let store = super::open_store(prepared, &data);
+    match (&store, failure) {
+        (Ok(store), Some(error)) => report_failure(store, &error),
+        (Err(_), Some(error)) => tracing::error!(%error, "state sync failed"),
+        (_, None) => {}
     }
-    super::open_store(prepared, &data)
+    store
+}
+
+/// The directory of the download. It is inside the data directory, which may be a volume of its own.
+pub(super) fn download_dir(prepared: &PreparedNode) -> PathBuf {
+    prepared.dir.join(DATA_DIR).join(STATE_SYNC_DIR)
+}
+
+/// Moves a download to `dir` from `outer`, next to the data directory, where earlier versions keep it. If that is
+/// impossible, the download starts again.
+fn adopt_outer_download(outer: &Path, dir: &Path) {
+    if outer.exists()
+        && std::fs::rename(outer, dir).is_err()
+        && let Err(error) = std::fs::create_dir_all(dir).and_then(|()| std::fs::remove_dir_all(outer))
+    {
+        tracing::warn!(dir = %outer.display(), %error, "cannot remove the state-sync download");
+    }
+}
+
+/// Logs and publishes why state sync failed. The lag monitor withdraws that if replication catches the node up.
+fn report_failure(store: &Store, reason: &dyn Display) {
+    store
+        .tasks()
+        .failed(CATCH_UP_TASK, &format_args!("state sync failed: {reason}"));
 }
 
 /// Waits until `address` can be bound. The status-only listener releases it shortly after it is closed, and the node's
@@ -137,26 +171,6 @@ async fn wait_for_port(address: SocketAddr) {
     while quic::bind(address).is_err() && start.elapsed() < PORT_RELEASE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Deletes the downloaded data. The empty directory stays, as a record that state sync was tried.
-fn clear_download(dir: &Path) {
-    if let Err(error) = std::fs::remove_dir_all(dir).and_then(|()| std::fs::create_dir(dir)) {
-        tracing::warn!(dir = %dir.display(), %error, "cannot remove the state-sync download");
-    }
-}
-
-/// Whether the configuration allows state sync, and the data directory can be replaced by a rename. A mount point or a
-/// symlink cannot.
-pub(super) fn is_possible(prepared: &PreparedNode) -> bool {
-    let device = |path: &Path| {
-        let metadata = std::fs::symlink_metadata(path).ok();
-        metadata
-            .filter(std::fs::Metadata::is_dir)
-            .map(|metadata| metadata.dev())
-    };
-    let data = device(&prepared.dir.join(DATA_DIR));
-    prepared.config.history.snapshot_blocks > 0 && data.is_some() && data == device(&prepared.dir.join("."))
 }
 
 /// Cancels the state-sync thread when dropped.
@@ -254,7 +268,7 @@ impl StateSyncJob {
             return Ok(Some(local_store));
         };
         let tip = download.tip();
-        download.install(local_store, &self.data, &[INCARNATION_FILE])?;
+        download.install(local_store, &self.data, &[])?;
         tracing::info!(%tip, "state sync complete; the snapshot matches the certified state");
         peers.close();
         Ok(None)
@@ -295,7 +309,11 @@ impl StateSyncJob {
                 .current_key()
                 .filter(|_| now.saturating_duration_since(timers.progressed_at) < timers.timeout)
             else {
-                tracing::error!("no peer supplied the rest of the snapshot; catching up by replication instead");
+                let problem = peers.last_problem();
+                report_failure(
+                    local_store,
+                    &format_args!("no peer supplied a usable snapshot: {problem}"),
+                );
                 return Ok(None);
             };
             if source.replace(peer_key) != Some(peer_key) {

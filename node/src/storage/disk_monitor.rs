@@ -8,7 +8,6 @@
 //!
 //! This module also estimates the space that a copy of the store needs.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
@@ -109,9 +108,8 @@ pub struct DiskSpace {
     pub needed: u64,
 }
 
-/// Estimates the space that a copy of the store in `dir` needs. On the store's own file system the files are
-/// hard-linked, so only the `in_memory` bytes that must be flushed count. On another file system, the store's files
-/// count too.
+/// Estimates the space that a copy of the store in `dir` needs. If the store's files can be hard-linked there, only the
+/// `in_memory` bytes that must be flushed count. Otherwise the store's files count too.
 ///
 /// # Errors
 /// Fails if the file system cannot be queried.
@@ -119,17 +117,26 @@ pub fn space_for_copy(store: &Store, dir: &Path, in_memory: u64) -> io::Result<D
     let stats = rustix::fs::statvfs(dir)?;
     let free = stats.f_bavail.saturating_mul(stats.f_frsize);
     let mut needed = in_memory;
-    if fs::metadata(dir)?.dev() != fs::metadata(store.dir())?.dev() {
+    if !can_link(store, dir) {
         for entry in fs::read_dir(store.dir())? {
             let entry = entry?;
             if Store::is_index_file(entry.file_name()) {
                 continue;
             }
             // A table may be deleted while the directory is being listed. It is then not copied either.
-            needed = needed.saturating_add(entry.metadata().map_or(0, |file| file.len()));
+            let file = entry.metadata().ok().filter(fs::Metadata::is_file);
+            needed = needed.saturating_add(file.map_or(0, |file| file.len()));
         }
     }
     Ok(DiskSpace { free, needed })
+}
+
+/// Tries to hard-link a file of the store into `dir`. Equal device numbers are not enough, because no link can cross a
+/// bind mount.
+fn can_link(store: &Store, dir: &Path) -> bool {
+    let link = dir.join(format!(".link-{}", store.incarnation()));
+    let _left_by_a_kill = fs::remove_file(&link);
+    fs::hard_link(store.dir().join("CURRENT"), &link).is_ok() && fs::remove_file(link).is_ok()
 }
 
 /// The free-space threshold, with hysteresis.
@@ -153,7 +160,10 @@ impl FreeSpaceThreshold {
 
 #[cfg(test)]
 mod tests {
+    use quipu_crypto::id::Height;
+
     use super::*;
+    use crate::sync::peer_set::tests::chain::Chain;
 
     #[test]
     fn each_crossing_is_told_once_and_a_little_more_than_the_floor_ends_it() {
@@ -178,6 +188,17 @@ mod tests {
         assert!(!lasts(true, 1, 101) && !lasts(false, 1, 102) && !lasts(true, 1, 103) && !lasts(true, 1, 200));
         // The next one lasts.
         assert!(!lasts(true, 2, 201) && !lasts(true, 2, 205) && lasts(true, 2, 206));
+    }
+
+    #[test]
+    fn a_copy_needs_space_for_the_files_only_where_they_cannot_be_linked() {
+        let home = tempfile::tempdir().unwrap();
+        let store = Chain::new().begun(&home.path().join("data"), Height::ZERO);
+        assert_eq!(space_for_copy(&store, home.path(), 7).unwrap().needed, 7);
+        assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
+        // The device is the same, as with a bind mount, but the link fails.
+        fs::create_dir(home.path().join(format!(".link-{}", store.incarnation()))).unwrap();
+        assert!(space_for_copy(&store, home.path(), 7).unwrap().needed > 7);
     }
 
     #[test]

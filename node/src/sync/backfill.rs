@@ -13,15 +13,16 @@ use quipu_client::protocol::{SyncPhase, SyncProgress};
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::snapshot::{Backfill, StateSyncError};
-use quipu_ledger::store::{Store, StoreError};
+use quipu_ledger::store::Store;
 use quipu_ledger::sync::BackfillBlock;
 
 use crate::archive::CachingReader;
 use crate::membership::CurrentMembership;
 use crate::sync::peer_set::SyncPeers;
-use crate::telemetry::archive::Failures;
 use crate::telemetry::status::SharedStatus;
 
+/// The name under which the backfiller reports to [`Store::tasks`].
+const TASK: &str = "backfill";
 /// Pause before the peers are tried again, after none of them could supply blocks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -49,7 +50,7 @@ pub struct Backfiller {
 }
 
 impl Backfiller {
-    /// Downloads blocks until none is missing or the store fails.
+    /// Downloads blocks until none is missing.
     pub fn run(&self) {
         self.run_with(None);
     }
@@ -61,32 +62,54 @@ impl Backfiller {
             return;
         };
         tracing::info!(below = %total, "backfilling blocks below the snapshot");
-        let failures = Failures::default();
-        while self.store.gap().is_some() {
-            // The membership may have changed since the last round.
-            let membership = self.members.now();
-            let peers = SyncPeers::with_contacts(
-                &membership,
-                self.members.contacts(),
-                self.members.deny(),
-                self.slot,
-                &self.key,
-            );
-            if let Ok(peers) = peers
-                && let Err(error) = self.fetch_round(peers, total.get())
-            {
-                tracing::error!(%error, "cannot store backfilled blocks; backfill resumes at the next start");
-                return;
+        let mut has_warned = false;
+        loop {
+            let result = self
+                .store
+                .tasks()
+                .attempt(TASK, || self.fetch_all(archive, total.get()));
+            let Some(gap) = self.store.gap() else { break };
+            if result.is_ok() && !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(last = %gap.last.height,
+                    "the peers that answer have pruned the older blocks, and this node has no archive; it runs \
+                     without those blocks, and keeps asking");
             }
-            if let Some(Err(error)) = archive.map(|archive| self.read_archive(archive, total.get())) {
-                failures.record("cannot backfill from the peers or the archive; retrying", &error);
-            }
-            if self.store.gap().is_some() {
-                thread::sleep(RETRY_INTERVAL);
-            }
+            thread::sleep(result.err().unwrap_or_default().max(RETRY_INTERVAL));
         }
         self.status.set(|node| node.arriving = None);
         tracing::info!("backfill complete; the node has the whole chain");
+    }
+
+    /// Tries the peers and then the archive. It is no failure if the peers have pruned a block and there is no archive,
+    /// because a network may be run that way.
+    fn fetch_all(&self, archive: Option<&CachingReader>, total: u64) -> Result<(), String> {
+        // The membership may have changed since the last round.
+        let (members, membership) = (&self.members, self.members.now());
+        let peers = SyncPeers::with_contacts(&membership, members.contacts(), members.deny(), self.slot, &self.key);
+        let from_peers = peers.map_err(|error| format!("cannot ask the peers: {error}"));
+        let from_peers = from_peers.and_then(|mut peers| {
+            let fetched = self.fetch_round(&mut peers, total);
+            peers.close();
+            fetched
+        });
+        match (from_peers, archive) {
+            (from_peers, Some(archive)) if self.store.gap().is_some() => {
+                let peers = from_peers
+                    .err()
+                    .unwrap_or_else(|| "the peers have pruned the next block".to_owned());
+                let read = self.read_archive(archive, total);
+                read.map_err(|error| format!("cannot backfill from the peers or the archive: {peers}; {error}"))
+            }
+            (from_peers, _) => from_peers,
+        }
+    }
+
+    /// Backfill must not use the space that the store needs for its flushes.
+    fn check_disk(&self) -> Result<(), String> {
+        let full = self.status.disk_full();
+        full.map_or(Ok(()), |_| {
+            Err("the disk has less than disk.min_free_mib free".to_owned())
+        })
     }
 
     fn publish_progress(&self, next: Height, total: u64) {
@@ -100,6 +123,7 @@ impl Backfiller {
         let mut backfill = Backfill::new(self.store.clone());
         while let Some((_, height)) = backfill.wanted() {
             self.publish_progress(height, total);
+            self.check_disk()?;
             let recorded = archive.unchecked(height)?;
             let block = BackfillBlock {
                 block: recorded.block().encode(),
@@ -107,12 +131,13 @@ impl Backfiller {
             };
             let added = backfill.add(vec![block]);
             added.map_err(|error| format!("cannot add block {height} from the archive: {error}"))?;
+            self.store.tasks().succeeded(TASK);
         }
         Ok(())
     }
 
     /// Downloads from one peer at a time, until no block is missing or every peer has failed in a row.
-    fn fetch_round(&self, mut peers: SyncPeers, total: u64) -> Result<(), StoreError> {
+    fn fetch_round(&self, peers: &mut SyncPeers, total: u64) -> Result<(), String> {
         let mut backfill = Backfill::new(self.store.clone());
         let (mut failures, mut source) = (0, None);
         while failures < peers.usable_count()
@@ -123,6 +148,7 @@ impl Backfiller {
             }
             let Some((first, last)) = backfill.wanted() else { break };
             self.publish_progress(last, total);
+            self.check_disk()?;
             // A request for a single block is not served from the peer's archive. A surplus block is ignored.
             let first = first.min(last.previous().unwrap_or_default());
             let start = Instant::now();
@@ -131,14 +157,18 @@ impl Backfiller {
                 continue;
             };
             match backfill.add(blocks) {
-                Ok(()) => failures = 0,
+                Ok(()) => {
+                    failures = 0;
+                    self.store.tasks().succeeded(TASK);
+                }
                 Err(StateSyncError::Deceit(invalid)) => peers.ban_for_invalid_data(&invalid, peer_key),
-                Err(StateSyncError::Store(error)) => return Err(error),
-                Err(error) => tracing::error!(%error, "cannot add a batch of backfilled blocks"),
+                Err(error) => return Err(format!("cannot store backfilled blocks: {error}")),
             }
             thread::sleep(start.elapsed());
         }
-        peers.close();
-        Ok(())
+        let unexplained = backfill.wanted().filter(|_| !peers.was_block_lacking);
+        unexplained.map_or(Ok(()), |(_, last)| {
+            Err(format!("no peer supplied block {last}: {}", peers.last_problem()))
+        })
     }
 }

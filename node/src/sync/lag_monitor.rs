@@ -1,24 +1,31 @@
-//! The lag monitor, which restarts the node for state sync if log replication cannot catch it up.
+//! The lag monitor, which restarts the node for state sync if log replication cannot catch it up, and otherwise reports
+//! why the node stays behind.
 //!
 //! A snapshot is faster for a node that is far behind, and is the only option if the peers that could send the next
 //! block have pruned it. The monitor queries no peer while the local chain grows, and backs off while the tip does not
 //! move. It restarts the node only if certified headers prove that it lags, because otherwise one Byzantine peer could
 //! stop the whole network. The startup code then decides again whether to download a snapshot.
 
-use std::path::PathBuf;
-use std::thread;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use crossbeam_channel::Sender;
 use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::SecretKey;
+use quipu_ledger::snapshot::StateSyncError;
 use quipu_ledger::store::Store;
 
 use crate::inbox::{ExitReason, LoopEvent};
 use crate::membership::CurrentMembership;
 use crate::sync::peer_set::{SyncEnvironment, SyncPeers};
+use crate::telemetry::status::SharedStatus;
 
+/// The name under which state sync and the monitor report to [`Store::tasks`].
+pub(crate) const CATCH_UP_TASK: &str = "catch-up";
+/// How long a node runs after a failed state sync before it restarts for another one. It shows the reason meanwhile.
+const SYNC_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// Delay before the first check, and the minimum interval between checks.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum interval between checks.
@@ -36,7 +43,7 @@ pub struct LagMonitor {
     pub slot: Slot,
     /// The key with which this node authenticates to peers.
     pub key: SecretKey,
-    /// The lag, in blocks, from which a snapshot is preferred to replication.
+    /// The lag, in blocks, from which a snapshot is preferred to replication. 0 disables snapshots.
     pub far: u64,
     /// The state-sync directory. If it exists, the next start attempts state sync.
     pub mark: PathBuf,
@@ -44,76 +51,214 @@ pub struct LagMonitor {
     pub events: Sender<LoopEvent>,
 }
 
-impl LagMonitor {
-    /// Monitors the tip of a Raft node until the process exits or a restart has been requested.
-    pub fn run(&self) {
-        self.run_with(EngineKind::Raft);
-    }
+/// How a node whose tip has not moved compares with its peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lag {
+    /// The node is not known to be behind.
+    None,
+    /// No peer answers, and the node knows no leader.
+    Isolated,
+    /// Certified headers prove that a snapshot is preferable.
+    Far,
+    /// Peers are ahead. `is_proven` if certified headers extend the local chain, and `is_pruned` if the peers that
+    /// would send the next block lack it.
+    Behind {
+        newest: Height,
+        is_proven: bool,
+        is_pruned: bool,
+    },
+}
 
-    /// Like [`Self::run`], for a node with the given engine.
-    pub(crate) fn run_with(&self, engine: EngineKind) {
-        // A failed state sync leaves this directory behind. Replication is then preferred, unless the blocks are
-        // pruned.
-        let already_tried = self.mark.exists();
-        let (mut interval, mut last_tip) = (MIN_CHECK_INTERVAL, None);
-        loop {
-            thread::sleep(interval);
-            let tip = self.store.tip().height;
-            // The first check always queries the peers. Later ones do so only if the tip has not moved.
-            if last_tip.is_some_and(|last_tip| last_tip != tip) {
-                (interval, last_tip) = (MIN_CHECK_INTERVAL, Some(tip));
-                continue;
-            }
-            last_tip = Some(tip);
-            interval = interval.saturating_mul(2).min(MAX_CHECK_INTERVAL);
-            let membership = self.members.now();
-            let Ok(peers) = SyncPeers::with_contacts(
-                &membership,
-                self.members.contacts(),
-                self.members.deny(),
-                self.slot,
-                &self.key,
-            ) else {
-                continue;
-            };
-            let mut peers = peers.with_engine(engine);
-            let should_restart =
-                membership.parameters.certificates && needs_snapshot(&self.store, &mut peers, self.far, already_tried);
-            peers.close();
-            if should_restart && std::fs::create_dir_all(&self.mark).is_ok() {
-                tracing::warn!(%tip, "node cannot catch up by replication; restarting for state sync");
-                let _ignored = self.events.send(LoopEvent::Stop(ExitReason::BeginsAgain));
-                return;
-            }
-        }
+impl Lag {
+    const fn needs_snapshot(self) -> bool {
+        matches!(
+            self,
+            Self::Far
+                | Self::Behind {
+                    is_proven: true,
+                    is_pruned: true,
+                    ..
+                }
+        )
     }
 }
 
-/// Whether the certified chain is at least `min_lag` blocks ahead (ignored if `already_tried`), or is ahead and
-/// the next block is pruned.
-fn needs_snapshot<O: SyncEnvironment>(
+/// What the node knows about itself that can explain a lag.
+#[derive(Clone, Copy)]
+struct Circumstances {
+    tip: Height,
+    leader: Option<Slot>,
+    is_disk_full: bool,
+    has_certificates: bool,
+    has_snapshots: bool,
+}
+
+impl LagMonitor {
+    /// Monitors the tip of a Raft node until the process exits or a restart has been requested.
+    pub fn run(&self) {
+        self.run_with(EngineKind::Raft, None);
+    }
+
+    /// Like [`Self::run`], for a node with the given engine. Without a `status`, no leader counts as known.
+    pub(crate) fn run_with(&self, engine: EngineKind, status: Option<&SharedStatus>) {
+        let (tasks, started) = (self.store.tasks(), Instant::now());
+        // A failed state sync leaves this directory behind. Replication is then preferred, unless the blocks are
+        // pruned.
+        let far = Some(self.far).filter(|far| *far > 0 && !self.mark.exists());
+        let mut sync_failure = tasks.statuses().remove(CATCH_UP_TASK).and_then(|task| task.error);
+        let (mut interval, mut checked_at) = (Duration::ZERO, started);
+        let (mut last_tip, mut was_stuck) = (self.store.tip().height, false);
+        loop {
+            thread::sleep(MIN_CHECK_INTERVAL);
+            let own = self.circumstances(status);
+            let has_moved = std::mem::replace(&mut last_tip, own.tip) != own.tip;
+            if has_moved {
+                tasks.succeeded(CATCH_UP_TASK);
+                was_stuck = false;
+                interval = interval.min(MIN_CHECK_INTERVAL);
+                if sync_failure.take().is_some() {
+                    // The download has links to the store's files, which would keep their space for ever.
+                    clear_download(&self.mark);
+                }
+            }
+            // The first check always queries the peers. Later ones do so only if the tip has not moved.
+            let is_due = was_stuck || own.leader.is_none() || checked_at.elapsed() >= interval;
+            if !interval.is_zero() && (has_moved || !is_due) {
+                continue;
+            }
+            interval = interval
+                .max(MIN_CHECK_INTERVAL)
+                .saturating_mul(2)
+                .min(MAX_CHECK_INTERVAL);
+            checked_at = Instant::now();
+            let reason = match (self.ask_peers(engine, far, own.leader), &sync_failure) {
+                (Ok(lag), failure) if lag.needs_snapshot() && own.has_certificates && own.has_snapshots => {
+                    match failure.as_ref().filter(|_| started.elapsed() < SYNC_RETRY_DELAY) {
+                        Some(failure) => Some(format!("its peers have pruned block {}, and {failure}", own.tip.next())),
+                        None => match fs::create_dir_all(&self.mark) {
+                            Ok(()) => return self.restart(own.tip),
+                            Err(error) => Some(format!("cannot create {}: {error}", self.mark.display())),
+                        },
+                    }
+                }
+                (Ok(lag), _) => explain(lag, own),
+                (Err(error), _) => Some(format!("cannot ask its peers: {error}")),
+            };
+            // A block may just have been on its way, so a reason counts only if the tip stays for another interval.
+            match (std::mem::replace(&mut was_stuck, reason.is_some()), reason) {
+                (true, Some(reason)) => {
+                    tasks.failed(CATCH_UP_TASK, &format_args!("this node cannot catch up: {reason}"));
+                }
+                (false, Some(_)) => {}
+                (_, None) => tasks.succeeded(CATCH_UP_TASK),
+            }
+        }
+    }
+
+    fn circumstances(&self, status: Option<&SharedStatus>) -> Circumstances {
+        let status = status.map(SharedStatus::get);
+        Circumstances {
+            tip: self.store.tip().height,
+            leader: status.as_ref().and_then(|status| status.leader),
+            is_disk_full: status.is_some_and(|status| status.disk.full),
+            has_certificates: self.members.now().parameters.certificates,
+            has_snapshots: self.far > 0,
+        }
+    }
+
+    fn ask_peers(&self, engine: EngineKind, far: Option<u64>, leader: Option<Slot>) -> Result<Lag, String> {
+        let (members, membership) = (&self.members, self.members.now());
+        if membership.nodes.iter().all(|node| node.slot == self.slot) {
+            return Ok(Lag::None);
+        }
+        let peers = SyncPeers::with_contacts(&membership, members.contacts(), members.deny(), self.slot, &self.key);
+        let mut peers = peers.map_err(|error| error.to_string())?.with_engine(engine);
+        // A leader that joined after this node's last block cannot be asked.
+        let leader = leader.filter(|leader| membership.nodes.iter().any(|node| node.slot == *leader));
+        let lag = measure_lag(&self.store, &mut peers, far, leader);
+        peers.close();
+        lag.map_err(|error| error.to_string())
+    }
+
+    fn restart(&self, tip: Height) {
+        tracing::warn!(%tip, "node cannot catch up by replication; restarting for state sync");
+        let _ignored = self.events.send(LoopEvent::Stop(ExitReason::BeginsAgain));
+    }
+}
+
+/// Deletes the downloaded data. The empty directory stays, as a record that state sync was tried.
+pub(crate) fn clear_download(dir: &Path) {
+    if let Err(error) = fs::remove_dir_all(dir).and_then(|()| fs::create_dir(dir)) {
+        tracing::warn!(dir = %dir.display(), %error, "cannot remove the state-sync download");
+    }
+}
+
+/// Compares the store with the peers. `far` is the lag from which a snapshot is preferred, if it ever is. While the
+/// node has a `leader`, another peer's claim to be ahead counts only with a proof.
+fn measure_lag<O: SyncEnvironment>(
     store: &Store,
     peers: &mut SyncPeers<O>,
-    min_lag: u64,
-    already_tried: bool,
-) -> bool {
-    let tip = store.tip().height;
-    let Some(newest) = peers.highest_reported_height().filter(|newest| *newest > tip) else {
-        return false;
+    far: Option<u64>,
+    leader: Option<Slot>,
+) -> Result<Lag, StateSyncError> {
+    let (tip, heights) = (store.tip().height, peers.reported_heights());
+    let newest = match heights.values().copied().max() {
+        Some(newest) if newest > tip => newest,
+        None if leader.is_none() => return Ok(Lag::Isolated),
+        _ => return Ok(Lag::None),
     };
-    let is_far = !already_tried && newest.since(tip) >= min_lag;
-    let target = tip.plus(if is_far {
-        min_lag.clamp(1, MAX_LAG_PROOF_BLOCKS)
+    let far = far.filter(|far| newest.since(tip) >= *far);
+    let target = tip.plus(far.map_or(1, |far| far.clamp(1, MAX_LAG_PROOF_BLOCKS)));
+    let verified = peers.verified_height(store, target)?;
+    let is_proven = verified > tip;
+    let lag = if far.is_some() && verified >= target {
+        Lag::Far
+    } else if is_proven || leader.is_none_or(|leader| heights.get(&leader).is_some_and(|height| *height > tip)) {
+        let is_pruned = peers.is_pruned(tip.next());
+        Lag::Behind {
+            newest,
+            is_proven,
+            is_pruned,
+        }
     } else {
-        1
-    });
-    let verified = peers.verified_height(store, target).unwrap_or_else(|error| {
-        tracing::error!(%error, "cannot verify whether peers are ahead");
-        Height::ZERO
-    });
-    let needs_snapshot = (is_far && verified >= target) || (verified > tip && peers.is_pruned(tip.next()));
+        Lag::None
+    };
+    let needs_snapshot = lag.needs_snapshot();
     tracing::debug!(claimed = %newest, needs_snapshot, %verified, "checked a peer's claim to be ahead");
-    needs_snapshot
+    Ok(lag)
+}
+
+/// Why a node that will not download a snapshot stays behind, and what to do. `None` if it is not known to.
+fn explain(lag: Lag, own: Circumstances) -> Option<String> {
+    let (newest, is_proven, is_pruned) = match lag {
+        Lag::None | Lag::Far => return None,
+        Lag::Isolated => return Some("no peer answers; `quipu doctor` checks each of them".to_owned()),
+        Lag::Behind {
+            newest,
+            is_proven,
+            is_pruned,
+        } => (newest, is_proven, is_pruned),
+    };
+    let cause = if own.is_disk_full {
+        "its disk has less than disk.min_free_mib free; free up space"
+    } else if is_pruned && !own.has_certificates {
+        "they have pruned the next block, and a snapshot needs certificates, which this network has disabled; \
+         replace the node with one restored from a recent backup"
+    } else if is_pruned && !own.has_snapshots {
+        "they have pruned the next block, and history.snapshot_blocks = 0 disables snapshots; raise it in node.toml \
+         and restart the node"
+    } else if own.has_certificates && !is_proven {
+        "no peer supplies certified blocks that extend its chain; if the chain has forked, as after a forced \
+         recovery, replace the node"
+    } else if own.leader.is_none() {
+        "it knows no leader; `quipu doctor` checks its links"
+    } else {
+        "no block arrives from the leader; see the leader's log, and `quipu doctor` for the links"
+    };
+    Some(format!(
+        "it stays at block {} while peers report block {newest}: {cause}",
+        own.tip
+    ))
 }
 
 #[cfg(test)]
@@ -136,6 +281,46 @@ mod tests {
         })
     }
 
+    fn needs_snapshot(store: &Store, peers: &mut SyncPeers<&World<'_>>, far: u64) -> bool {
+        measure_lag(store, peers, Some(far), None).unwrap().needs_snapshot()
+    }
+
+    #[test]
+    fn a_node_that_stays_behind_says_why() {
+        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let store = chain.begun(&dir.path().join("data"), Height(20));
+        let why = |change: &dyn Fn(&mut Circumstances, &mut World<'_>)| {
+            let mut own = Circumstances {
+                tip: Height(20),
+                leader: Some(Slot(2)),
+                is_disk_full: false,
+                has_certificates: true,
+                has_snapshots: true,
+            };
+            let mut world = World::new(&chain.store, dir.path(), vec![honest()]);
+            world.leaders = vec![Slot(2)];
+            change(&mut own, &mut world);
+            let lag = measure_lag(&store, &mut world.suppliers(), None, own.leader).unwrap();
+            explain(lag, own).unwrap_or_default()
+        };
+        assert!(why(&|_, _| ()).contains("at block 20 while peers report block 101: no block arrives"));
+        assert!(why(&|own, _| own.leader = None).contains("knows no leader"));
+        assert!(why(&|own, _| own.is_disk_full = true).contains("disk.min_free_mib"));
+        assert_eq!(why(&|_, world| world.silent_for = Duration::MAX), "");
+        let isolated = why(&|own, world| (own.leader, world.silent_for) = (None, Duration::MAX));
+        assert!(isolated.contains("no peer answers"));
+        assert!(chain.store.prune(Height::MAX).unwrap() > Height(21));
+        assert!(why(&|own, _| own.has_snapshots = false).contains("history.snapshot_blocks = 0"));
+        assert!(why(&|own, _| own.has_certificates = false).contains("needs certificates"));
+
+        // A claim without a proof counts only if it is the leader's.
+        let silent: Manner<'_> = Box::new(|_, _| (None, Duration::ZERO));
+        let world = World::new(&chain.store, dir.path(), vec![silent]);
+        let lag = |leader| measure_lag(&store, &mut world.suppliers(), Some(2), Some(Slot(leader))).unwrap();
+        assert_eq!(lag(3), Lag::None);
+        assert!(matches!(lag(2), Lag::Behind { is_proven: false, .. }));
+    }
+
     #[test]
     fn a_node_needs_a_snapshot_if_the_leader_has_pruned_its_next_block() {
         let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
@@ -144,7 +329,7 @@ mod tests {
         let lost = |leaders: &[u32]| {
             let mut world = World::new(&chain.store, dir.path(), vec![offering(&next), honest()]);
             world.leaders = leaders.iter().copied().map(Slot).collect();
-            needs_snapshot(&own, &mut world.suppliers(), 1_000_000, false)
+            needs_snapshot(&own, &mut world.suppliers(), 1_000_000)
         };
         assert!(!lost(&[3]), "the leader has it still");
         assert!(chain.store.prune(Height::MAX).unwrap() > Height(21));
@@ -159,12 +344,7 @@ mod tests {
         let next = chain.store.backfill_blocks(Height(21), Height(21), 1).unwrap();
         let needs = |store: &Store, second, min_lag| {
             let world = World::new(&chain.store, dir.path(), vec![honest(), second]);
-            needs_snapshot(
-                store,
-                &mut world.suppliers().with_engine(EngineKind::Paxos),
-                min_lag,
-                false,
-            )
+            needs_snapshot(store, &mut world.suppliers().with_engine(EngineKind::Paxos), min_lag)
         };
         assert!(!needs(&own, honest(), 1_000_000));
         assert!(needs(&own, honest(), 2));

@@ -8,7 +8,8 @@
 #[allow(clippy::arithmetic_side_effects, reason = "an overflow is a failed test")]
 pub(crate) mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use quipu_client::protocol::{NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse, Unavailable};
@@ -50,6 +51,10 @@ pub struct SyncPeers<O = NetworkEnvironment> {
     throughput: (Duration, usize),
     /// The keys of the banned peers, and of those that are skipped without blame.
     banned: BTreeSet<PublicKey>,
+    /// Which peer was last banned or refused a request, and why.
+    last_problem: Option<String>,
+    /// Whether a peer has answered that it does not have a requested block.
+    pub(crate) was_block_lacking: bool,
     /// The peers whose refusal has been logged.
     refused_by: BTreeSet<Slot>,
     /// This node's engine, which determines the peers that it can get blocks from.
@@ -91,6 +96,8 @@ impl<O: SyncEnvironment> SyncPeers<O> {
             not_ready_since: None,
             throughput: (Duration::ZERO, 0),
             banned: BTreeSet::new(),
+            last_problem: None,
+            was_block_lacking: false,
             refused_by: BTreeSet::new(),
             engine: EngineKind::Raft,
         }
@@ -111,8 +118,20 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     /// The highest executed height that any peer reports, unverified. `None` if no peer responds.
     #[must_use]
     pub fn highest_reported_height(&self) -> Option<Height> {
-        let heights = self.statuses().into_iter().map(|(_, status)| status.executed.height);
-        heights.max()
+        self.reported_heights().into_values().max()
+    }
+
+    /// The executed height that each responding peer reports, unverified.
+    pub(crate) fn reported_heights(&self) -> BTreeMap<Slot, Height> {
+        let statuses = self.statuses().into_iter();
+        statuses.map(|(slot, status)| (slot, status.executed.height)).collect()
+    }
+
+    /// Why the peers may not have supplied what was asked for.
+    pub(crate) fn last_problem(&self) -> &str {
+        self.last_problem
+            .as_deref()
+            .unwrap_or("they do not answer, or do not have it")
     }
 
     fn statuses(&self) -> Vec<(Slot, Box<NodeStatus>)> {
@@ -173,12 +192,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
                 .ask(sources, &request, SYNC_REQUEST_TIMEOUT)
                 .into_iter()
         };
-        let lacks = |response| {
-            matches!(
-                response,
-                Some(ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }))
-            )
-        };
+        let lacks = |response: Option<ResponseBody>| lacks_block(response.as_ref());
         let leaders = select(&|slot, status| status.leader == Some(slot));
         if self.engine == EngineKind::Raft || !leaders.is_empty() {
             return ask(&leaders).any(lacks);
@@ -213,6 +227,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
             }
             // This is only the peer's word, so the node goes on trying.
             Some(ResponseBody::Unavailable(Unavailable::Invalid(reason))) => {
+                self.last_problem = Some(format!("{} refuses: {reason:?}", peer.name));
                 if self.refused_by.insert(peer.slot) {
                     tracing::warn!(
                         peer = peer.name,
@@ -224,6 +239,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
                 None
             }
             other => {
+                self.was_block_lacking |= lacks_block(other.as_ref());
                 tracing::debug!(peer = peer.name, ?other, "sync request failed; trying the next peer");
                 self.next_peer();
                 None
@@ -302,7 +318,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     pub fn ban_for_invalid_data(&mut self, deceit: &InvalidSyncData, offender: PublicKey) {
         let node = self.name(&offender);
         tracing::error!(node, key = %offender, %deceit, "peer sent invalid sync data; banned, trying the next peer");
-        self.banned.insert(offender);
+        self.ban(offender, deceit);
     }
 
     /// Bans `signer` because its snapshot is unusable, which need not be misbehaviour.
@@ -313,7 +329,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
             reason,
             "peer's snapshot is unusable; banned, trying the next peer"
         );
-        self.banned.insert(signer);
+        self.ban(signer, &reason);
     }
 
     /// Stops asking `signer` in this sync, because its snapshot claims an upgrade in the block at `height` that this
@@ -322,7 +338,15 @@ impl<O: SyncEnvironment> SyncPeers<O> {
         let node = self.name(&signer);
         tracing::warn!(node, %height, "peer's snapshot is of a later protocol level, and no peer has the block that \
             would prove it; this program may need an upgrade; trying the next peer");
-        self.banned.insert(signer);
+        self.ban(
+            signer,
+            &"its snapshot is of a later protocol level; upgrade this program",
+        );
+    }
+
+    fn ban(&mut self, peer: PublicKey, reason: &dyn Display) {
+        self.last_problem = Some(format!("{}: {reason}", self.name(&peer)));
+        self.banned.insert(peer);
     }
 
     /// The slot of the peer with this key.
@@ -341,4 +365,11 @@ impl<O: SyncEnvironment> SyncPeers<O> {
     pub fn close(self) {
         self.environment.close();
     }
+}
+
+const fn lacks_block(response: Option<&ResponseBody>) -> bool {
+    matches!(
+        response,
+        Some(ResponseBody::Unavailable(Unavailable::NotKnownHere { .. }))
+    )
 }

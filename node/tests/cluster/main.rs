@@ -17,6 +17,7 @@ mod chaos;
 mod false_node;
 mod governed;
 mod history;
+mod mounts;
 mod processes;
 
 // Tests.

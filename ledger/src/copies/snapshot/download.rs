@@ -226,12 +226,13 @@ impl SnapshotDownload {
     }
 
     /// Atomically replaces the node's store in `data` with the staging store. No other handle to either may be open.
-    /// `keep_files` names the files in `data` that are not part of the store; they are carried over.
+    /// The staging directory must be on the file system of `data`, and may be inside it. Every file in `data` that is
+    /// not part of the store stays, whether or not `_keep_files` names it.
     ///
     /// # Errors
     /// [`StateSyncError::Conflict`] if the new chain lacks a locally committed block. If a file operation fails, `data`
-    /// holds either the old store or the new one.
-    pub fn install(self, current: Store, data: &Path, keep_files: &[&str]) -> Result<(), StateSyncError> {
+    /// holds either the old store or, after [`finish_install`](super::finish_install), the new one.
+    pub fn install(self, current: Store, data: &Path, _keep_files: &[&str]) -> Result<(), StateSyncError> {
         let committed = committed_height(&current)?;
         if self.store.block_id(committed)? != current.block_id(committed)? {
             return Err(StateSyncError::Conflict(committed));
@@ -243,7 +244,7 @@ impl SnapshotDownload {
             dir, store, backfill, ..
         } = self;
         drop((store, backfill, current));
-        super::install::exchange(&dir.join(STAGING_STORE_DIR), data, keep_files)?;
+        super::install::replace(&dir.join(STAGING_STORE_DIR), data)?;
         fs::remove_dir_all(&dir).map_err(file_error(&dir))
     }
 
@@ -341,8 +342,8 @@ pub(super) fn committed_height(current: &Store) -> Result<Height, StoreError> {
     Ok(current.commit_hint()?.min(current.tip().height))
 }
 
-/// Whether `store` is a staging store of the same node as `current`, with a higher, certified tip. After a crash during
-/// installation, the staging directory may instead hold the replaced store, whose tip is not proven final.
+/// Whether `store` is a staging store of the same node as `current`, with a higher, certified tip. A program that installs
+/// by exchanging directories, as earlier versions do, can leave the replaced store there, whose tip is not proven final.
 fn is_resumable(store: &Store, current: &Store) -> bool {
     let tip = store.tip();
     let certificate = store.certificate(tip.height).ok().flatten();

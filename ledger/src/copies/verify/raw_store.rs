@@ -14,7 +14,7 @@ use std::sync::OnceLock;
 use rocksdb::{ColumnFamily, DB, DBRecoveryMode, Options, ReadOptions};
 
 use super::report::{AuditFinding, FindingKind, FindingLocation, VerifyError};
-use crate::storage::store::db::open_files;
+use crate::storage::store::db::{INCOMING_DIR, open_files};
 use crate::storage::store::journal::runs;
 use crate::storage::store::schema::{Family, RUNS_FORMAT_VERSION, has_runs, is_known_format, meta};
 use crate::storage::store::{FamilyScan, RawRecord, ScanSource, StoreError, is_environmental};
@@ -372,14 +372,17 @@ pub fn has_store(dir: &Path) -> bool {
     matches!(locate(dir), Ok(_) | Err(RawOpenError::Corrupt(_)))
 }
 
-/// Finds the database in `dir` itself or in its `data`, `store` or `data/store` subdirectory. A file that cannot be
-/// opened is an error, not a finding, because it says nothing about the copy.
+/// Finds the database in `dir` itself or in its `data`, `store` or `data/store` subdirectory, or where an
+/// interrupted installation of a snapshot has left it. A file that cannot be opened is an error,
+/// not a finding, because it says nothing about the copy.
 fn locate(dir: &Path) -> Result<PathBuf, RawOpenError> {
     let candidates = [
         dir.to_owned(),
         dir.join("data"),
         dir.join("store"),
         dir.join("data").join("store"),
+        dir.join(INCOMING_DIR),
+        dir.join("data").join(INCOMING_DIR),
     ];
     let mut incomplete_store = None;
     for candidate in candidates {

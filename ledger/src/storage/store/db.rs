@@ -29,6 +29,8 @@ use super::error::{OpenError, StoreError, is_environmental};
 use super::tasks::Tasks;
 use crate::storage::store::schema::{Family, RUNS_FORMAT_VERSION, is_known_format, meta};
 
+/// The subdirectory that holds the whole store while a snapshot is installed and the directory itself has none.
+pub(crate) const INCOMING_DIR: &str = "arrival.complete";
 /// With more level-0 tables than this, a log family (`headers`, `bodies` or `journal`) is scanned by point lookups
 /// instead of an iterator.
 pub(super) const MAX_ITERATED_TABLES: usize = 64;
@@ -97,6 +99,9 @@ impl Database {
     /// Opens the database in `dir`.
     pub(super) fn open(dir: &Path, settings: &StoreOptions, mode: &OpenMode<'_>) -> Result<Self, OpenError> {
         let create = matches!(mode, OpenMode::Create);
+        let incoming = dir.join(INCOMING_DIR);
+        let is_installing = matches!(mode, OpenMode::Read(_)) && !has_store(dir)? && has_store(&incoming)?;
+        let dir = if is_installing { &incoming } else { dir };
         if !create && !has_store(dir)? {
             return Err(OpenError::NoStore { dir: dir.to_owned() });
         }

@@ -5,6 +5,7 @@ use crate::{chain, fixture};
 mod byzantine;
 mod joining;
 mod pruning;
+mod volume;
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;

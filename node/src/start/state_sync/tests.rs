@@ -14,6 +14,7 @@ use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::snapshot::StateSnapshot;
 
 use super::*;
+use crate::config::node_dir::INCARNATION_FILE;
 use crate::evidence::EvidenceFiles;
 use crate::network::tests::key;
 use crate::sync::peer_set::tests::chain::{Chain, LAST};
@@ -35,7 +36,7 @@ struct Joined {
 /// That of a node in `dir`.
 fn job(dir: &Path) -> StateSyncJob {
     StateSyncJob {
-        dir: dir.join(STATE_SYNC_DIR),
+        dir: dir.join(DATA_DIR).join(STATE_SYNC_DIR),
         data: dir.join(DATA_DIR),
         store_options: small_store(),
         threads: 1,

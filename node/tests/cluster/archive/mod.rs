@@ -1,6 +1,7 @@
 //! Nodes with an archive: they prune only what it has, serve old reads from it, and keep committing when it fails.
 
 mod network;
+mod volumes;
 
 use std::fs;
 use std::path::Path;

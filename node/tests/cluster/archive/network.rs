@@ -75,6 +75,11 @@ impl Network {
         self.nodes[node].0.address.parse().unwrap()
     }
 
+    /// Waits until `/readyz` has this status and contains `text`.
+    pub(super) fn wait_for_readiness(&self, node: usize, status: u16, text: &str) {
+        operations::wait_for(self.nodes[node].1, "/readyz", status, text);
+    }
+
     /// The value of a metric, rounded down.
     pub(super) fn metric(&self, node: usize, name: &str) -> u64 {
         let text = http::get(self.nodes[node].1, "/metrics").text();

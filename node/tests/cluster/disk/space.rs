@@ -1,9 +1,7 @@
 //! Full disks: the leader transfers leadership before a write can fail, clients get an error, and the node resumes once
 //! there is free space. A write that does fail halts the node.
 
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::time::Duration;
 
 use quipu_client::Client;
@@ -11,62 +9,10 @@ use quipu_client::protocol::{NodeStatus, ResponseBody, Unavailable};
 use quipu_node::config::ConfigFile;
 
 use super::write;
+use crate::mounts::{Disks, MIB, fill};
 use crate::processes::Processes;
 
-const MIB: u64 = 1024 * 1024;
 const FLOOR_MIB: u64 = 24;
-
-/// Small file systems in memory, unmounted with the test.
-#[derive(Default)]
-struct Disks(std::cell::RefCell<Vec<PathBuf>>);
-
-impl Disks {
-    /// Whether such can be mounted here: it takes rights that not everybody has.
-    fn permitted() -> bool {
-        let dir = tempfile::tempdir().unwrap();
-        let disks = Self::default();
-        disks.mount(dir.path(), 1)
-    }
-
-    fn mount(&self, dir: &Path, mib: u64) -> bool {
-        std::fs::create_dir_all(dir).unwrap();
-        let size = format!("size={mib}m");
-        let arguments = ["-t", "tmpfs", "-o", &size, "tmpfs", dir.to_str().unwrap()];
-        let mounted = quipu_testkit::can_run("mount", &arguments, "cannot mount a small file system; that needs root");
-        if mounted {
-            self.0.borrow_mut().push(dir.to_owned());
-        }
-        mounted
-    }
-}
-
-impl Drop for Disks {
-    fn drop(&mut self) {
-        for dir in self.0.borrow().iter() {
-            let _unmounted = Command::new("umount").arg("-l").arg(dir).status();
-        }
-    }
-}
-
-fn free(dir: &Path) -> u64 {
-    let disk = rustix::fs::statvfs(dir).unwrap();
-    disk.f_bavail * disk.f_frsize
-}
-
-/// Leaves only so much room.
-fn fill(dir: &Path, left: u64) {
-    let mut file = std::fs::File::options()
-        .create(true)
-        .append(true)
-        .open(dir.join("ballast"))
-        .unwrap();
-    while free(dir) > left {
-        let bytes = (free(dir) - left).min(MIB) as usize;
-        if file.write_all(&vec![1; bytes.max(4096)]).is_err() {
-            return;
-        }
-    }
-}
 
 fn empty(dir: &Path) {
     std::fs::remove_file(dir.join("ballast")).unwrap();

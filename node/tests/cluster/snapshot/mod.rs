@@ -230,6 +230,7 @@ async fn a_node_joins_by_a_snapshot_while_writes_go_on_through_every_kill_and_en
 }
 
 /// The others have pruned what it lacks, and it is not so far behind that it would take a snapshot of its own accord.
+/// Its data directory is a symbolic link.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot() {
     let forgetful = |config: &mut ConfigFile| {
@@ -250,6 +251,9 @@ async fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot()
     });
     // A leader may still have the blocks in memory.
     network.stop_all();
+    let (data, volume) = (network.dir(2).join("data"), tempfile::tempdir().unwrap());
+    std::fs::rename(&data, volume.path().join("data")).unwrap();
+    std::os::unix::fs::symlink(volume.path().join("data"), &data).unwrap();
     (0..3).for_each(|node| network.launch(node));
     network.wait_for_log(2, "node started");
     converged(&slots[..2], &client).await;
@@ -262,7 +266,7 @@ async fn a_node_whose_next_block_is_pruned_everywhere_restarts_with_a_snapshot()
     println!("{} writes went on meanwhile", load.end().await);
     network.converged(&client).await;
     client.close().await;
-    assert!(network.logged(2).contains("cannot catch up by replication"));
+    assert!(network.logged(2).contains("cannot catch up by replication") && data.is_symlink());
     network.stop_all();
     copies::verify(&network);
 }
@@ -352,14 +356,14 @@ async fn a_snapshot_for_which_there_is_no_room_does_not_block_the_start_and_leav
     client.close().await;
     network.launch(3);
     network.wait_for_log(3, "node started");
-    assert_eq!(
-        network
-            .logged(3)
-            .matches("not enough free disk space for the snapshot")
-            .count(),
-        3
-    );
-    let chunks = network.dir(3).join("arrival").join("chunks");
+    let log = network.logged(3);
+    let reasons = || {
+        log.lines()
+            .filter(|line| line.contains("not enough free disk space for the snapshot"))
+    };
+    assert_eq!(reasons().filter(|line| line.contains("banned")).count(), 3);
+    assert_eq!(reasons().filter(|line| line.contains("state sync failed")).count(), 1);
+    let chunks = network.dir(3).join("data/arrival/chunks");
     assert_eq!(std::fs::read_dir(chunks).unwrap().count(), 0);
     network.end_all();
 }
