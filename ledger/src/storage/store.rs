@@ -297,7 +297,7 @@ impl Store {
     /// waiting for them could delay the exit by a minute on a busy machine.
     ///
     /// # Errors
-    /// If the flush fails.
+    /// If the flush fails. Also if the checkpoint of the key index cannot be written, which loses no data.
     pub fn close(&self) -> Result<(), StoreError> {
         self.flush()?;
         self.save_index();
@@ -305,7 +305,7 @@ impl Store {
         if let Some(compactor) = &self.0.compactor {
             compactor.stop();
         }
-        Ok(())
+        self.check_last_checkpoint()
     }
 
     fn check_writable(&self) -> Result<(), StoreError> {

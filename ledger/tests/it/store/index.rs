@@ -282,3 +282,35 @@ mod full_tier {
             .execute(&store, &mut Executor::open(&store).unwrap())));
     }
 }
+
+#[test]
+fn a_failed_checkpoint_is_tried_again_and_fails_the_close_but_loses_nothing() {
+    let (genesis, rounds) = history("value", 2, 10);
+    // A directory in the way fails the writing of the checkpoint, or its installation.
+    for obstacle in ["journal.index.new", CHECKPOINT] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = create(dir.path(), &genesis);
+        rounds[0].apply(&store, &mut Executor::open(&store).unwrap());
+        fs::create_dir(dir.path().join(obstacle)).unwrap();
+        let error = store.close().unwrap_err().to_string();
+        assert!(
+            error.contains("journal.index") && error.contains("no data is lost"),
+            "{error}"
+        );
+        assert_eq!(store.tasks().statuses()["checkpoint"].failures, 1);
+        drop(store);
+        fs::remove_dir(dir.path().join(obstacle)).unwrap();
+
+        let store = open(dir.path());
+        let mut executor = Executor::open(&store).unwrap();
+        rounds[1].apply(&store, &mut executor);
+        store.close().unwrap();
+        drop((executor, store));
+
+        // After a failure, a checkpoint is written even if the journal has not grown.
+        let store = open(dir.path());
+        store.tasks().failed("checkpoint", &"no space");
+        drop(Executor::open(&store).unwrap());
+        store.close().unwrap();
+    }
+}

@@ -10,6 +10,7 @@ use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 use quipu_crypto::merkle::Frontier;
 use serde::{Deserialize, Serialize};
@@ -18,11 +19,12 @@ use super::cache::Cache;
 use super::key_tree::{KeyTree, MAX_SLOTS};
 use super::{JournalIndex, widen, write_error};
 use crate::encoding::codec;
-use crate::proofs::journal::{Journal, Subtree};
-use crate::storage::store::StoreError;
+use crate::proofs::journal::{Journal, SUBTREE_ENTRIES, Subtree};
 use crate::storage::store::db::Database;
+use crate::storage::store::{Store, StoreError};
 
-const CACHE_FILE: &str = "journal.cache";
+const TASK: &str = "checkpoint";
+pub(super) const CACHE_FILE: &str = "journal.cache";
 const CHECKPOINT_FILE: &str = "journal.index";
 const UNFINISHED_FILE: &str = "journal.index.new";
 /// In the order of their removal.
@@ -49,12 +51,15 @@ struct Header {
     open: Frontier,
 }
 
-/// Writes checkpoints. A failure only makes the next start slower, so it is logged.
+/// Writes checkpoints. A failure only makes the next start slower, so the store stays in use and tries again.
 pub(super) struct Checkpointer {
     database: Arc<Database>,
-    /// The size of the journal at the last checkpoint.
+    /// The size of the journal at the last attempt.
     saved: u64,
-    thread: Option<JoinHandle<()>>,
+    /// When to try again, if the last attempt has failed.
+    retry_at: Option<Instant>,
+    /// Returns the new value of `retry_at`.
+    thread: Option<JoinHandle<Option<Instant>>>,
 }
 
 impl Checkpointer {
@@ -62,11 +67,20 @@ impl Checkpointer {
         Self {
             database: Arc::clone(database),
             saved,
+            // The failure may be that of an index that has been built again since.
+            retry_at: last_error(database).map(|_| Instant::now()),
             thread: None,
         }
     }
 
-    pub(super) fn is_due(&self, index: &JournalIndex) -> bool {
+    pub(super) fn is_due(&mut self, index: &JournalIndex) -> bool {
+        if self.thread.as_ref().is_some_and(|thread| !thread.is_finished()) {
+            return false;
+        }
+        self.wait();
+        if let Some(retry_at) = self.retry_at {
+            return retry_at <= Instant::now();
+        }
         let interval = index
             .keys
             .leaves()
@@ -75,28 +89,48 @@ impl Checkpointer {
             .saturating_add(index.trees.subtrees().len())
             .max(MIN_INTERVAL);
         index.trees.size().saturating_sub(self.saved) >= widen(interval)
-            && self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
     /// Writes a checkpoint. Another thread puts it in place, once the database and the cache are durable up to it.
     pub(super) fn start(&mut self, index: &mut JournalIndex) {
         self.wait();
-        if index.is_damaged || index.trees.size() == self.saved {
+        if index.is_damaged || (index.trees.size() == self.saved && self.retry_at.is_none()) {
             return;
         }
         self.saved = index.trees.size();
         let (database, cache) = (Arc::clone(&self.database), Arc::clone(index.cache.file()));
         let started = write(self.database.dir(), index).and_then(|file| {
-            thread::Builder::new().name("checkpoint".to_owned()).spawn(move || {
-                install(&database, &cache, &file).unwrap_or_else(|error| abandon(database.dir(), &error));
+            thread::Builder::new().name(TASK.to_owned()).spawn(move || {
+                let installed = database.tasks.attempt(TASK, || install(&database, &cache, &file));
+                installed.err().and_then(|backoff| abandon(&database, backoff))
             })
         });
-        self.thread = started.map_err(|error| abandon(self.database.dir(), &error)).ok();
+        match started {
+            Ok(thread) => self.thread = Some(thread),
+            Err(error) => self.retry_at = abandon(&self.database, self.database.tasks.failed(TASK, &error)),
+        }
     }
 
     pub(super) fn wait(&mut self) {
-        let _panic_was_printed = self.thread.take().map(JoinHandle::join);
+        if let Some(Ok(retry_at)) = self.thread.take().map(JoinHandle::join) {
+            self.retry_at = retry_at;
+        }
     }
+}
+
+impl Store {
+    /// Fails if the last attempt to write a checkpoint has failed.
+    pub(crate) fn check_last_checkpoint(&self) -> Result<(), StoreError> {
+        let what = "writing journal.index";
+        last_error(&self.0.database).map_or(Ok(()), |error| {
+            let error = format!("{error}; no data is lost, but the next start will take longer");
+            Err(StoreError::System { what, error })
+        })
+    }
+}
+
+fn last_error(database: &Database) -> Option<String> {
+    database.tasks.statuses().remove(TASK)?.error
 }
 
 impl Drop for Checkpointer {
@@ -147,16 +181,17 @@ fn install(database: &Database, cache: &File, checkpoint: &File) -> io::Result<(
     )
 }
 
-fn abandon(dir: &Path, error: &io::Error) {
-    tracing::warn!(%error, "cannot write {CHECKPOINT_FILE}; the next start will take longer");
-    let _may_be_absent = fs::remove_file(dir.join(UNFINISHED_FILE));
+/// Removes the file of a failed attempt, and returns when to try again.
+fn abandon(database: &Database, backoff: Duration) -> Option<Instant> {
+    let _may_be_absent = fs::remove_file(database.dir().join(UNFINISHED_FILE));
+    Instant::now().checked_add(backoff)
 }
 
-/// Loads the index as of its checkpoint. Returns `None` if a file is missing or too short, or the checkpoint is damaged.
-pub(super) fn read(dir: &Path, memory_limit: usize) -> Option<JournalIndex> {
+/// Returns the checkpoint's header, and a function that reads the next frame.
+fn open(dir: &Path) -> Option<(Header, impl FnMut() -> Option<Vec<u8>>)> {
     let mut file = BufReader::with_capacity(BUFFER_BYTES, File::open(dir.join(CHECKPOINT_FILE)).ok()?);
     let mut checksum = crc32fast::Hasher::new();
-    let mut frame = || {
+    let mut frame = move || {
         let (mut length, mut stored) = ([0; 2], [0; 4]);
         file.read_exact(&mut length).ok()?;
         let mut bytes = vec![0; u16::from_le_bytes(length).into()];
@@ -169,6 +204,19 @@ pub(super) fn read(dir: &Path, memory_limit: usize) -> Option<JournalIndex> {
     let header: Header = codec::decode(&frame()?, 4096)
         .ok()
         .filter(|header: &Header| header.version == VERSION)?;
+    Some((header, frame))
+}
+
+/// The number of entries in the checkpoint's full subtrees, and the bytes of the cache file that hold them.
+pub(super) fn saved_extent(dir: &Path) -> Option<(u64, u64)> {
+    let (header, _) = open(dir)?;
+    let full = header.subtrees.saturating_sub((header.open.count() > 0).into());
+    Some((widen(full).saturating_mul(SUBTREE_ENTRIES), header.written))
+}
+
+/// Loads the index as of its checkpoint. Returns `None` if a file is missing or too short, or the checkpoint is damaged.
+pub(super) fn read(dir: &Path, memory_limit: usize) -> Option<JournalIndex> {
+    let (header, mut frame) = open(dir)?;
     let subtrees = (0..header.subtrees).map(|_| Subtree::from_bytes(&frame()?));
     let trees = Journal::restore(subtrees.collect::<Option<_>>()?, header.open);
     let mut keys = KeyTree::new(dir, memory_limit);
