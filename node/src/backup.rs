@@ -27,6 +27,8 @@ use crate::config::{ConfigFile, NodeSettings};
 use crate::limits::LONG_POLL_TIMEOUT;
 use crate::telemetry::status::SharedStatus;
 
+const TASK: &str = "backup";
+
 /// Creates backups of a running node. Cheap to clone.
 #[derive(Clone)]
 pub struct BackupService(Arc<BackupServiceInner>);
@@ -109,12 +111,20 @@ impl BackupService {
         let inner = Arc::clone(&self.0);
         let work = move || {
             crate::priority::lower_thread_priority();
-            let state = inner.create_backup(id);
+            let mut state = BackupState::Failed("the backup thread panicked; see the node's log".to_owned());
+            let _the_caller_tries_again = inner.store.tasks().attempt(TASK, || {
+                state = inner.create_backup(id);
+                match &state {
+                    BackupState::Failed(error) => Err(error.clone()),
+                    _ => Ok(()),
+                }
+            });
             inner.publish_state(id, state);
         };
-        if let Err(error) = thread::Builder::new().name("backup".to_owned()).spawn(work) {
-            let state = BackupState::Failed(format!("cannot start the backup thread: {error}"));
-            self.0.publish_state(id, state);
+        if let Err(error) = thread::Builder::new().name(TASK.to_owned()).spawn(work) {
+            let error = format!("cannot start the backup thread: {error}");
+            self.0.store.tasks().failed(TASK, &error);
+            self.0.publish_state(id, BackupState::Failed(error));
         }
     }
 }
@@ -143,10 +153,7 @@ impl BackupServiceInner {
                     bytes: manifest.length(),
                 }
             }
-            Err(error) => {
-                tracing::error!(%error, "backup failed");
-                BackupState::Failed(error.to_string())
-            }
+            Err(error) => BackupState::Failed(error.to_string()),
         }
     }
 

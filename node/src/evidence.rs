@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::{fmt, fs, io};
+use std::{fmt, fs, io, thread};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use quipu_client::protocol::MisbehavingNode;
@@ -33,6 +33,7 @@ pub use crate::compat::in_evidence::*;
 use crate::evidence::equivocation::EvidenceCandidate;
 use crate::telemetry::status::SharedStatus;
 
+const TASK: &str = "evidence";
 /// How often the thread checks whether a quorum has certified a result that contradicts a pending header.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for such a certificate. It normally comes soon after a new leader is elected, whose blocks carry
@@ -144,9 +145,15 @@ impl EvidenceFiles {
     /// Fails if the store cannot be read or a file cannot be written.
     pub fn recheck_pending(&mut self) -> Result<Vec<VerifiedEvidence>, EvidenceFilesError> {
         let mut new_evidence = Vec::new();
-        for (header, since) in std::mem::take(&mut self.pending) {
+        for _ in 0..self.pending.len() {
+            let Some((header, since)) = self.pending.pop_front() else {
+                break;
+            };
             match self.store.false_result(header.clone())? {
-                Some(misbehaviour) => new_evidence.extend(self.save_if_new(misbehaviour)?),
+                Some(misbehaviour) => {
+                    let saved = self.save_if_new(misbehaviour);
+                    new_evidence.extend(saved.inspect_err(|_| self.pending.push_back((header, since)))?);
+                }
                 None if since.elapsed() < CERTIFICATE_TIMEOUT => self.pending.push_back((header, since)),
                 None => {}
             }
@@ -186,15 +193,31 @@ impl EvidenceFiles {
         let mut recheck_at = Instant::now();
         loop {
             status.set(|node| node.accused = self.accused());
-            let result = match receive_until_recheck(candidates, &mut recheck_at) {
-                Ok(candidate) => self.examine(candidate).map(|_| ()),
-                Err(RecvTimeoutError::Timeout) => self.recheck_pending().map(|_| ()),
+            let candidate = match receive_until_recheck(candidates, &mut recheck_at) {
+                Ok(candidate) => Some(candidate),
+                Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            if let Err(error) = result {
-                tracing::error!(%error, "cannot save evidence of misbehaviour");
+            while let Some(backoff) = self.attempt(candidate.clone()) {
+                thread::sleep(backoff);
             }
         }
+    }
+
+    /// Examines `candidate`, or else the pending headers. If a proof cannot be written, returns how long to wait before
+    /// trying again. A candidate that cannot be checked is dropped, so that it does not hold up the others.
+    fn attempt(&mut self, candidate: Option<EvidenceCandidate>) -> Option<Duration> {
+        let result = match candidate {
+            Some(candidate) => self.examine(candidate).map(drop),
+            None => self.recheck_pending().map(drop),
+        };
+        let tasks = self.store.tasks();
+        match result {
+            Ok(()) | Err(EvidenceFilesError::Store(StoreError::NotHere { .. })) => tasks.succeeded(TASK),
+            Err(error @ EvidenceFilesError::Store(_)) => _ = tasks.failed(TASK, &error),
+            Err(error) => return Some(tasks.failed(TASK, &error)),
+        }
+        None
     }
 }
 
@@ -291,7 +314,28 @@ pub(crate) fn save_halt_proof(
 
 #[cfg(test)]
 mod tests {
+    use quipu_ledger::block::{Body, Header, Items};
+
     use super::*;
+    use crate::network::tests::key;
+    use crate::sync::peer_set::tests::chain::Chain;
+
+    #[test]
+    fn a_proof_that_cannot_be_written_is_tried_again() {
+        let chain = Chain::new();
+        let last = chain.blocks.last().unwrap().header();
+        let time = last.time.plus(1);
+        let (items, certificate) = (Items::Transactions(Vec::new()), None);
+        let twin = quipu_ledger::rules::seal(Header { time, ..*last }, Body { items, certificate }, &key(1));
+        let candidate = EvidenceCandidate::Block(Box::new(SignedHeader::of(&twin.unwrap()).unwrap()));
+        let mut files = EvidenceFiles::open(chain.store.clone());
+        files.dir.push("missing");
+        let error = || chain.store.tasks().statuses()[TASK].error.clone();
+        assert!(files.attempt(Some(candidate.clone())).is_some() && error().is_some());
+        fs::create_dir(&files.dir).unwrap();
+        assert_eq!((files.attempt(Some(candidate)), error()), (None, None));
+        assert_eq!(files.accused().len(), 1);
+    }
 
     /// Regression: only an idle second led to a recheck, so a node that kept misbehaving was never proven wrong.
     #[test]

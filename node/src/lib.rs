@@ -28,6 +28,7 @@
 //! | [`network`], [`telemetry`] | QUIC connections to peers and clients; status, latency histograms and logs |
 //! | [`config`] | `node.toml` and the node directory |
 //! | [`limits`] | The limits on queues, memory and time |
+//! | `panics` | Ending the process if a long-lived thread or task panics |
 //! | [`protocol`], `queue`, [`clock`], `priority` | Peer messages; bounded queues; clocks; thread priorities |
 //!
 //! # The path of a transaction
@@ -134,6 +135,7 @@ pub mod limits;
 pub mod membership;
 pub mod mempool;
 pub mod network;
+mod panics;
 #[doc(hidden)]
 pub mod passphrase;
 mod priority;

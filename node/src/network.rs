@@ -50,6 +50,7 @@ pub use self::peers::{Peers, SessionStats};
 #[doc(hidden)]
 pub use crate::compat::in_network::*;
 use crate::config::Timing;
+use crate::panics::guard_task;
 use crate::protocol::peer::PeerFrame;
 use crate::protocol::responder::Responder;
 
@@ -266,8 +267,8 @@ impl Network {
             closing: closed,
             _alive: alive,
         });
-        tokio::spawn(accept::run(Arc::clone(&context)));
-        tokio::spawn(dial::run(context));
+        tokio::spawn(guard_task("accept", accept::run(Arc::clone(&context))));
+        tokio::spawn(guard_task("dial", dial::run(context)));
         Ok(Self {
             endpoint,
             outgoing,

@@ -204,6 +204,24 @@ tests:
         exp_alerts:
           - exp_labels: {instance: a, result: failed, severity: warning}
             exp_annotations: {summary: a cannot read pruned blocks from its archive}
+  # The pruner of a keeps failing, that of b failed once, and that of c fails again after each success.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_task_failing{instance="a", task="pruner"}', values: "1x20"}
+      - {series: 'quipu_task_failures_total{instance="a", task="pruner"}', values: "1+1x20"}
+      - {series: 'quipu_task_failing{instance="b", task="pruner"}', values: "0x10 1 0x9"}
+      - {series: 'quipu_task_failures_total{instance="b", task="pruner"}', values: "0x10 1x9"}
+      - {series: 'quipu_task_failing{instance="c", task="pruner"}', values: "0x20"}
+      - {series: 'quipu_task_failures_total{instance="c", task="pruner"}', values: "0+1x20"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QuipuTaskFails}
+      - eval_time: 18m
+        alertname: QuipuTaskFails
+        exp_alerts:
+          - exp_labels: {instance: a, task: pruner, severity: warning}
+            exp_annotations: {summary: the task pruner of a keeps failing}
+          - exp_labels: {instance: c, task: pruner, severity: warning}
+            exp_annotations: {summary: the task pruner of c keeps failing}
   # Archive peer a has lasting trouble. Peer b repairs its segments in time, and found damage only long ago.
   - interval: 1m
     input_series:
@@ -215,7 +233,14 @@ tests:
       - {series: 'quipu_ring_used_bytes{instance="a"}', values: "96x40"}
       - {series: 'quipu_ring_free_bytes{instance="b"}', values: "6x40"}
       - {series: 'quipu_ring_used_bytes{instance="b"}', values: "94x40"}
+      - {series: 'quipu_ring_unsaved_files{instance="a"}', values: "1x40"}
+      - {series: 'quipu_ring_ledger_reachable{instance="b"}', values: "0x10 1x30"}
     alert_rule_test:
+      - eval_time: 35m
+        alertname: QuipuRingTaskFails
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations: {summary: "a cannot follow the membership, or cannot write its files"}
       - {eval_time: 19m, alertname: QuipuRingUnderReplicated}
       - eval_time: 35m
         alertname: QuipuRingUnderReplicated

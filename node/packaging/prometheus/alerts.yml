@@ -79,6 +79,11 @@ groups:
         expr: increase(quipu_blocks_damaged_total[1d]) > 0
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has found corrupt blocks on its disk"}
+      - alert: QuipuTaskFails
+        expr: quipu_task_failing == 1 or increase(quipu_task_failures_total[15m]) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "the task {{ $labels.task }} of {{ $labels.instance }} keeps failing"}
       - alert: QuipuClockWrong
         expr: abs(quipu_clock_ahead_seconds) > 0.5
         for: 2m
@@ -119,7 +124,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations: {summary: "buckets of {{ $labels.namespace }} stay frozen at {{ $labels.instance }}"}
-      # These three are for archive peers.
+      # These four are for archive peers.
       - alert: QuipuRingUnderReplicated
         expr: quipu_ring_under_replicated_segments > 0
         for: 30m
@@ -134,6 +139,11 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has little room for further segments"}
+      - alert: QuipuRingTaskFails
+        expr: quipu_ring_unsaved_files > 0 or quipu_ring_ledger_reachable == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} cannot follow the membership, or cannot write its files"}
       - alert: QuipuMirrorDown
         expr: up{job="quipu-mirror"} == 0
         for: 2m

@@ -76,6 +76,7 @@ use crate::archive::MAX_WAITING_READS;
 pub use crate::compat::in_http::*;
 use crate::config::Proxy;
 use crate::config::http::HttpSettings;
+use crate::panics::guard_task;
 pub use crate::server::HttpError;
 use crate::server::client_limits::{ClientAddr, ClientLimits, MemoryReservation};
 use crate::server::credentials::Credentials;
@@ -273,11 +274,11 @@ impl HttpServer {
         let api = Api::new(settings, credentials.clone(), node_info, service);
         let (stop, stopped) = watch::channel(false);
         let subscriptions = Arc::clone(&api.subscriptions);
-        runtime.spawn(stall::detect(api.clone()));
+        runtime.spawn(guard_task("http-stall", stall::detect(api.clone())));
         let (announce, mut stopping) = (Subscriptions::run(api.clone()), stopped.clone());
         runtime.spawn(async move {
             tokio::select! {
-                () = announce => {}
+                () = guard_task("http-events", announce) => {}
                 _ = stopping.changed() => {}
             }
         });

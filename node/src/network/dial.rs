@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::PeerAddress;
 use super::context::NetworkContext;
 use super::session::{self, RemotePeer};
+use crate::panics::guard_task;
 use crate::protocol::peer::PEER_ALPN;
 use crate::protocol::peer_extension::PEER_ALPN_2;
 use crate::protocol::peer_v3::PEER_ALPN_3;
@@ -63,7 +64,7 @@ pub(crate) async fn run(context: Arc<NetworkContext>) {
         let current = Arc::clone(&directory.borrow_and_update());
         for peer in &current.peers {
             if peer.slot > context.settings.slot && spawned.insert(peer.slot) {
-                tokio::spawn(maintain_session(Arc::clone(&context), peer.slot));
+                tokio::spawn(guard_task("dial", maintain_session(Arc::clone(&context), peer.slot)));
             }
         }
         tokio::select! {

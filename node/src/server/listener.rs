@@ -38,6 +38,7 @@ use super::credentials::Credentials;
 use super::tls::load_tls_acceptor;
 use crate::config::Proxy;
 use crate::config::http::Tls;
+use crate::panics::guard_task;
 
 /// The TCP listen backlog.
 const BACKLOG: u32 = 1024;
@@ -155,7 +156,7 @@ pub(crate) fn connection_limit(configured: usize) -> usize {
 
 /// Accepts and serves connections until `stop` changes. Each connection holds a clone of `stop` until its task ends.
 pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, stop: watch::Receiver<bool>) {
-    serve_and_drain(listener, context, stop, DRAIN_TIMEOUT).await;
+    guard_task("http-accept", serve_and_drain(listener, context, stop, DRAIN_TIMEOUT)).await;
 }
 
 /// Like [`serve`], but shutdown waits up to `drain` for responses in progress.

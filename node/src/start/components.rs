@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender};
 use quipu_client::protocol::CloseCode;
@@ -25,7 +24,7 @@ use crate::api::service::ClientService;
 use crate::archive::{Archiver, CachingReader, NodeArchive, NodeRing, OwnLedger};
 use crate::backup::BackupService;
 use crate::clock::MonotonicClock;
-use crate::config::{NEXT_KEY_FILE, SCRUB_DIR, STATE_SYNC_DIR};
+use crate::config::{NEXT_KEY_FILE, SCRUB_DIR};
 use crate::event_loop::peer_inbound::ValidationThread;
 use crate::event_loop::validation_queues::{ValidationQueues, validation_queues};
 use crate::event_loop::{EventLoop, Handles};
@@ -36,12 +35,14 @@ use crate::membership::{CurrentMembership, LocalNodeKeys, MembershipAt, Membersh
 use crate::mempool::admission::{AdmittedBatch, Admitter};
 use crate::mempool::ingress::{IngressGauge, IngressSender};
 use crate::network::{ConnectionDirectory, InboundSender, Network, NetworkError, NetworkSettings, Peers};
+use crate::panics::guard_thread;
 use crate::queue::drop_oldest::DropOldestQueue;
 use crate::replica::Replica;
 use crate::storage::corruption::CorruptionReporter;
 use crate::storage::log_writer::LogWriter;
+use crate::storage::pruner::Pruner;
 use crate::storage::watermark::WatermarkFile;
-use crate::storage::{disk_monitor, executor, pruner, scrubber};
+use crate::storage::{disk_monitor, executor, scrubber};
 use crate::sync::backfill::Backfiller;
 use crate::sync::lag_monitor::LagMonitor;
 use crate::sync::snapshot_server::SnapshotServer;
@@ -223,7 +224,7 @@ fn open_archive(
         stats,
         ring,
     };
-    let reader = CachingReader::start(archive.clone(), |work| spawn("archive-read", work));
+    let reader = CachingReader::start(archive.clone(), |work| spawn_guarded("archive-read", work));
     Some((archive, reader))
 }
 
@@ -412,23 +413,21 @@ impl SharedHandles {
         });
     }
 
-    /// Spawns the lag monitor, the backfiller, the archiver and the pruner, each only if it is needed.
+    /// Spawns the lag monitor and, if they are needed, the backfiller, the archiver and the pruner.
     fn spawn_history_threads(&self, prepared: &PreparedNode, slot: Slot, key: &SecretKey, events: &Sender<LoopEvent>) {
         let history = prepared.config.history;
         let (archive, reader) = self.archive.clone().unzip();
-        if state_sync::is_possible(prepared) {
-            let monitor = LagMonitor {
-                store: self.store.clone(),
-                members: self.members.clone(),
-                slot,
-                key: key.clone(),
-                far: history.snapshot_blocks,
-                mark: prepared.dir.join(STATE_SYNC_DIR),
-                events: events.clone(),
-            };
-            let engine = prepared.extra.engine;
-            spawn("behind", move || monitor.run_with(engine));
-        }
+        let monitor = LagMonitor {
+            store: self.store.clone(),
+            members: self.members.clone(),
+            slot,
+            key: key.clone(),
+            far: history.snapshot_blocks,
+            mark: state_sync::download_dir(prepared),
+            events: events.clone(),
+        };
+        let (engine, status) = (prepared.extra.engine, Arc::clone(&self.status));
+        spawn_guarded("behind", move || monitor.run_with(engine, Some(&status)));
         if self.store.gap().is_some() {
             let backfiller = Backfiller {
                 store: self.store.clone(),
@@ -437,18 +436,28 @@ impl SharedHandles {
                 key: key.clone(),
                 status: Arc::clone(&self.status),
             };
-            spawn("history", move || backfiller.run_with(reader.as_deref()));
+            spawn_guarded("history", move || backfiller.run_with(reader.as_deref()));
         }
         if let Some(archive) = archive.clone() {
             tracing::info!(place = archive.config.place, "archiving blocks");
             self.status.archive.get_or_init(|| Arc::clone(&archive.stats));
             let (store, corruption) = (self.store.clone(), self.corruption.clone());
-            let archiver = Archiver { archive, store };
-            spawn("archiver", move || archiver.run(|error| _ = corruption.report(error)));
+            let status = Arc::clone(&self.status);
+            let archiver = Archiver { archive, store, status };
+            spawn_guarded("archiver", move || archiver.run(|error| _ = corruption.report(error)));
         }
         if history.keep_blocks > 0 || history.keep_hours > 0 {
-            let store = self.store.clone();
-            spawn("pruner", move || pruner::run_with(&store, history, archive.as_ref()));
+            let (store, corruption, status) = (self.store.clone(), self.corruption.clone(), Arc::clone(&self.status));
+            spawn_guarded("pruner", move || {
+                let pruner = Pruner {
+                    store: &store,
+                    retention: history,
+                    archive: archive.as_ref(),
+                    report: &|error| _ = corruption.report(error),
+                    is_disk_full: &|| status.disk_full().is_some(),
+                };
+                pruner.run();
+            });
         }
     }
 
@@ -477,7 +486,7 @@ impl SharedHandles {
         let (executions, execution_queue) = std::sync::mpsc::channel();
         let (evidence, evidence_queue) = crossbeam_channel::bounded(EVIDENCE_QUEUE);
         let evidence_status = Arc::clone(&status);
-        spawn("evidence", move || {
+        spawn_guarded("evidence", move || {
             evidence_files.run(&evidence_queue, &evidence_status);
         });
         let (fetcher, fetch_queue) = std::sync::mpsc::channel();
@@ -531,7 +540,7 @@ struct ThreadExitGuard {
 impl Drop for ThreadExitGuard {
     fn drop(&mut self) {
         let broken = LoopEvent::Broken(format!("thread '{}' exited unexpectedly; see the log", self.name));
-        let _loop_is_gone = self.events.send_timeout(broken, Duration::from_secs(1));
+        let _loop_is_gone = self.events.send(broken);
     }
 }
 
@@ -545,6 +554,11 @@ fn spawn_essential(name: &'static str, events: &Sender<LoopEvent>, work: impl Fn
         let _guard = guard;
         work();
     });
+}
+
+/// Spawns a thread that may finish, but whose panic ends the process.
+fn spawn_guarded(name: &'static str, work: impl FnOnce() + Send + 'static) {
+    spawn(name, move || guard_thread(name, work));
 }
 
 /// Spawns a named thread, and exits the process if that fails.

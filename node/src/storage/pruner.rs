@@ -23,34 +23,64 @@ const MAX_CHECK_PAUSE: Duration = Duration::from_secs(600);
 /// One hour in milliseconds.
 const HOUR_MS: u64 = 3_600_000;
 
-/// Prunes periodically, until the node stops or pruning fails.
+/// Prunes periodically, until the process exits.
 pub fn run(store: &Store, retention: HistoryConfig) {
-    run_with(store, retention, None);
+    let pruner = Pruner {
+        store,
+        retention,
+        archive: None,
+        report: &|_| (),
+        is_disk_full: &|| false,
+    };
+    pruner.run();
 }
 
-/// Like [`run`], but prunes only what `archive` is confirmed to have. A failure of the archive only delays pruning.
-pub(crate) fn run_with(store: &Store, retention: HistoryConfig, archive: Option<&NodeArchive>) {
-    crate::priority::lower_thread_priority();
-    let archive_interval = archive.map(|archive| Duration::from_secs(archive.config.interval_seconds));
-    let interval = archive_interval.map_or(PRUNE_INTERVAL, |interval| interval.min(PRUNE_INTERVAL));
-    let mut pause = interval;
-    loop {
-        thread::sleep(std::mem::replace(&mut pause, interval));
+/// What the pruner thread works with.
+pub(crate) struct Pruner<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) retention: HistoryConfig,
+    /// If set, only what it is confirmed to have is pruned.
+    pub(crate) archive: Option<&'a NodeArchive>,
+    /// Receives the errors of the store, so that a corrupt header or membership block is repaired.
+    pub(crate) report: &'a dyn Fn(&StoreError),
+    pub(crate) is_disk_full: &'a dyn Fn() -> bool,
+}
+
+impl Pruner<'_> {
+    /// Prunes periodically, until the process exits. A failure only delays pruning.
+    pub(crate) fn run(&self) {
+        crate::priority::lower_thread_priority();
+        let mut pause = self.interval();
+        loop {
+            thread::sleep(pause);
+            pause = self.attempt();
+        }
+    }
+
+    fn interval(&self) -> Duration {
+        let seconds = self.archive.map(|archive| archive.config.interval_seconds);
+        seconds.map_or(PRUNE_INTERVAL, |seconds| {
+            Duration::from_secs(seconds).min(PRUNE_INTERVAL)
+        })
+    }
+
+    /// Prunes what is due, and returns the pause before the next attempt.
+    fn attempt(&self) -> Duration {
+        let (store, mut pause) = (self.store, self.interval());
         let confirm = |below| {
-            let Some(archive) = archive else { return below };
+            let Some(archive) = self.archive else { return below };
             let started = Instant::now();
             let confirmed = archive.confirm_below(store, below);
-            pause = interval.max(pause_after_check(started.elapsed(), store.pruned()..below, confirmed));
+            pause = pause.max(pause_after_check(started.elapsed(), store.pruned()..below, confirmed));
             confirmed
         };
-        match prune(store, retention, confirm) {
+        let work = || prune(store, self.retention, (self.is_disk_full)(), confirm).inspect_err(self.report);
+        match store.tasks().attempt("pruner", work) {
             Ok(None) => {}
             Ok(Some(from)) => tracing::info!(%from, "pruned the transactions of old blocks"),
-            Err(error) => {
-                tracing::error!(%error, "cannot prune old blocks; pruning is disabled until the node restarts");
-                return;
-            }
+            Err(backoff) => pause = pause.max(backoff),
         }
+        pause
     }
 }
 
@@ -64,11 +94,13 @@ fn pause_after_check(took: Duration, wanted: Range<Height>, confirmed: Height) -
     took.saturating_mul(CHECK_PAUSE_FACTOR).min(MAX_CHECK_PAUSE)
 }
 
-/// Prunes if the number of prunable blocks exceeds a tenth of the number to keep. Returns the first height that still
-/// has its transactions, or `None` if nothing was pruned. `confirm` may lower the height below which blocks are pruned.
+/// Prunes if the number of prunable blocks exceeds a tenth of the number to keep, or if the disk is full, because the
+/// chain does not grow then. Returns the first height that still has its transactions, or `None` if nothing was pruned.
+/// `confirm` may lower the height below which blocks are pruned.
 fn prune(
     store: &Store,
     retention: HistoryConfig,
+    is_disk_full: bool,
     confirm: impl FnOnce(Height) -> Height,
 ) -> Result<Option<Height>, StoreError> {
     let tip = store.tip().height;
@@ -85,7 +117,12 @@ fn prune(
         _ => by_time.min(Height(by_blocks)),
     };
     let already_pruned = store.pruned();
-    if keep_from.since(already_pruned) <= tip.since(keep_from).div_euclid(10) {
+    let batch = if is_disk_full {
+        0
+    } else {
+        tip.since(keep_from).div_euclid(10)
+    };
+    if keep_from.since(already_pruned) <= batch {
         return Ok(None);
     }
     let below = confirm(store.prunable(keep_from)?);
@@ -98,7 +135,52 @@ fn prune(
 
 #[cfg(test)]
 mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use quipu_fixtures::fixture::raw::{change_record, copy_of, open_db};
+    use quipu_ledger::store::LogChange;
+    use quipu_ledger::store::schema::Family;
+
     use super::*;
+    use crate::sync::peer_set::tests::chain::Chain;
+
+    #[test]
+    fn pruning_backs_off_at_a_damaged_header_and_resumes_after_the_repair() {
+        let chain = Chain::new();
+        chain.store.flush().unwrap();
+        let dir = copy_of(chain.store.dir());
+        change_record(&open_db(dir.path()), Family::Headers, 50, Vec::clear);
+        let store = Store::open(dir.path()).unwrap();
+        let (reported, is_disk_full) = (RefCell::new(Vec::new()), Cell::new(false));
+        let mut pruner = Pruner {
+            store: &store,
+            retention: HistoryConfig {
+                keep_blocks: 81,
+                ..HistoryConfig::default()
+            },
+            archive: None,
+            report: &|error| reported.borrow_mut().push(error.clone()),
+            is_disk_full: &|| is_disk_full.get(),
+        };
+        let pauses = [(); 7].map(|()| pruner.attempt().as_secs());
+        assert_eq!(pauses, [10, 10, 10, 10, 16, 32, 60]);
+        let error = reported.borrow_mut().pop().unwrap();
+        assert!(matches!(error, StoreError::DamagedBlock { height: Height(50), .. }));
+        assert_eq!(store.tasks().statuses()["pruner"].error, Some(error.to_string()));
+
+        let repair = LogChange::Restore(chain.blocks[50].clone());
+        store.write_log(&[repair], false).unwrap();
+        assert_eq!((pruner.attempt(), store.pruned()), (PRUNE_INTERVAL, Height(20)));
+        assert_eq!(store.tasks().statuses()["pruner"].error, None);
+
+        // One more block is too little to prune, unless the disk is full.
+        pruner.retention.keep_blocks = 80;
+        for (is_full, pruned) in [(false, 20), (true, 21)] {
+            is_disk_full.set(is_full);
+            pruner.attempt();
+            assert_eq!(store.pruned(), Height(pruned));
+        }
+    }
 
     #[test]
     fn a_failed_check_is_not_repeated_at_once_and_a_hung_one_does_not_suspend_pruning() {

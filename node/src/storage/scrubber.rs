@@ -3,7 +3,7 @@
 //!
 //! It reads from disk, bypassing all caches, at a limited rate. It follows parent hashes down from the last executed
 //! block, so it also finds a well-formed block that does not belong to the chain. Its position is kept only in memory,
-//! so a restart begins a new pass.
+//! so a restart begins a new pass. After a failure, the pass resumes at the same block.
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -20,9 +20,10 @@ use crate::priority::lower_thread_priority;
 use crate::storage::corruption::CorruptionReporter;
 use crate::telemetry::process;
 
+const TASK: &str = "scrubber";
 /// How often to check whether a block has been repaired.
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How long to wait for a repair. After that the scrubber continues below the block, or abandons the pass if the
+/// How long to wait for a repair. After that the scrubber continues below the block, or tries again later if the
 /// block's header is unreadable.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -39,31 +40,43 @@ const MIN_SLEEP: Duration = Duration::from_millis(5);
 /// Runs the scrubber until the event loop is gone. `scratch` is a directory for its exclusive use.
 pub fn run(store: &Store, rate: ScrubRate, corruption: &CorruptionReporter, scratch: &Path) {
     lower_thread_priority();
+    // The block at which the pass has failed, and when it first failed there.
+    let mut stuck: Option<((Height, Hash), Instant)> = None;
     loop {
         let mut pass = ScrubPass {
             store,
             damages: corruption,
             tables: open_uncached(store, scratch),
+            position: stuck.map(|(position, _)| position),
             has_repaired: false,
         };
-        let outcome = pass.run(rate);
+        let mut outcome = pass.run(rate);
         // Flush the repaired blocks. Otherwise they stay in the memtable, and the next pass finds the corrupt copies on
         // disk again.
         if pass.has_repaired
             && let Err(error) = store.flush()
         {
-            tracing::error!(%error, "the scrubber cannot flush the repaired blocks to disk");
+            outcome = ScrubOutcome::Failed(format!("cannot flush the repaired blocks to disk: {error}"));
         }
+        let position = pass.position;
         drop(pass);
         match outcome {
             ScrubOutcome::Complete => {
+                store.tasks().succeeded(TASK);
                 corruption.stats().passed.store(clock::wall().get(), Ordering::Relaxed);
                 tracing::debug!("the scrubber completed a pass over all stored blocks");
+                stuck = None;
+                thread::sleep(rate.rest);
             }
-            ScrubOutcome::Abandoned => {}
+            ScrubOutcome::Failed(error) => {
+                let at_same_block = stuck.filter(|(before, _)| Some(*before) == position);
+                let since = at_same_block.map_or_else(Instant::now, |(_, since)| since);
+                // A lasting failure must not keep the scrubber from the blocks above it.
+                stuck = position.zip(Some(since)).filter(|_| since.elapsed() < rate.rest);
+                thread::sleep(store.tasks().failed(TASK, &error));
+            }
             ScrubOutcome::Shutdown => return,
         }
-        thread::sleep(rate.rest);
     }
 }
 
@@ -77,13 +90,11 @@ fn open_uncached(store: &Store, scratch: &Path) -> Option<UncachedReader> {
 }
 
 /// How a pass ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScrubOutcome {
     /// The pass reached block 0.
     Complete,
-    /// The pass stopped early: the last executed block could not be determined, a header was not repaired in time, or
-    /// the operating system did not let the scrubber read a block.
-    Abandoned,
+    /// The pass stopped early, for this reason.
+    Failed(String),
     /// The event loop is gone.
     Shutdown,
 }
@@ -93,22 +104,24 @@ struct ScrubPass<'a> {
     store: &'a Store,
     damages: &'a CorruptionReporter,
     tables: Option<UncachedReader>,
+    /// The block to check next, or `None` for the last executed one.
+    position: Option<(Height, Hash)>,
     /// Whether a block was repaired during this pass.
     has_repaired: bool,
 }
 
 impl ScrubPass<'_> {
     fn run(&mut self, rate: ScrubRate) -> ScrubOutcome {
-        let Some((mut height, mut hash)) = last_executed_block(self.store) else {
-            return ScrubOutcome::Abandoned;
+        let Some((mut height, mut hash)) = self.position.or_else(|| last_executed_block(self.store)) else {
+            return ScrubOutcome::Failed("cannot read the header of the last executed block".to_owned());
         };
         let mut throttle = ScrubThrottle::new(rate.bytes_per_second);
         loop {
+            self.position = Some((height, hash));
             match self.check_block(height, hash) {
                 Ok(bytes) => throttle.spend(bytes),
                 Err(error) if error.is_environmental() && !matches!(error, StoreError::DamagedBlock { .. }) => {
-                    tracing::warn!(%height, %error, "the scrubber cannot read the store; it will try again later");
-                    return ScrubOutcome::Abandoned;
+                    return ScrubOutcome::Failed(format!("cannot read block {height}: {error}"));
                 }
                 Err(error) if self.repair(height, hash, &error) => {}
                 Err(_) => return ScrubOutcome::Shutdown,
@@ -118,8 +131,10 @@ impl ScrubPass<'_> {
                 return ScrubOutcome::Complete;
             };
             let Some(parent) = parent_hash(self.store, height, hash) else {
-                return ScrubOutcome::Abandoned;
+                let error = format!("the header of block {height} is corrupt, and no peer has supplied the block");
+                return ScrubOutcome::Failed(error);
             };
+            self.store.tasks().succeeded(TASK);
             (height, hash) = (next, parent);
         }
     }

@@ -70,7 +70,7 @@ impl NodeHandles {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedCheck {
     /// The name of the check: `start`, `loop`, `membership`, `disk`, `leader` or `lag`; in a warning, `clock`,
-    /// `chain_time`, `fork` or `archive`.
+    /// `chain_time`, `fork`, `archive` or `task`.
     pub part: &'static str,
     /// A human-readable explanation.
     pub reason: String,
@@ -167,7 +167,16 @@ impl Health {
             .get()
             .and_then(|archive| archive.writes.error().or_else(|| archive.checks.error()));
         let archive = archive.map(|error| FailedCheck::new("archive", error));
-        chain.into_iter().chain(clock).chain(fork).chain(archive).collect()
+        let tasks = store.tasks().statuses().into_iter().filter_map(|(name, task)| {
+            let (error, failures) = (task.error?, task.consecutive_failures);
+            let text = format!("{name}: {error} (failed attempts in a row: {failures})");
+            Some(FailedCheck::new("task", text))
+        });
+        [chain, clock, fork, archive]
+            .into_iter()
+            .flatten()
+            .chain(tasks)
+            .collect()
     }
 
     /// The readiness check: whether clients should be sent to this node.

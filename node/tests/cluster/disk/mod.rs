@@ -5,6 +5,7 @@ mod damage;
 mod lost;
 pub(crate) mod refusal;
 mod space;
+mod tasks;
 
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use quipu_client::protocol::NodeStatus;
 use quipu_client::protocol::metrics::StageLatencySample;
 use quipu_ledger::governance::Level;
 use quipu_ledger::shard::ShardRecord;
-use quipu_ledger::store::StoreStats;
+use quipu_ledger::store::{StoreStats, TaskStatus};
 
 use super::linked::LinkedScrape;
 use super::sample::{ArchiveScrape, NodeScrape, PeerLink, Scrape};
@@ -272,6 +272,18 @@ pub const CATALOGUE: &[Metric] = &[
         |scrape| status(scrape, |status| status.disk.scrubbed),
     ),
     gauge(
+        "quipu_task_failing",
+        "1 if the last attempt of a background task has failed; /readyz gives the error. A task appears with its first attempt.",
+        |scrape| tasks(scrape, |task| task.error.is_some()),
+    )
+    .labelled(&["task"]),
+    counter(
+        "quipu_task_failures_total",
+        "Failed attempts of a background task.",
+        |scrape| tasks(scrape, |task| task.failures),
+    )
+    .labelled(&["task"]),
+    gauge(
         "quipu_clock_ahead_seconds",
         "Offset of this node's clock from the median of the voters' clocks; positive if ahead, negative if behind.",
         |scrape| status(scrape, |status| signed_millis_as_seconds(status.clock.ahead_ms)),
@@ -491,6 +503,11 @@ fn status<V: Into<MetricValue>>(scrape: &Scrape, read: impl Fn(&NodeStatus) -> V
 fn store<V: Into<MetricValue>>(scrape: &Scrape, read: impl Fn(StoreStats) -> V) -> Vec<MetricSample> {
     let all_stats = scrape.node.iter().filter_map(|node| node.store);
     all_stats.flat_map(|stats| one(read(stats))).collect()
+}
+
+fn tasks<V: Into<MetricValue>>(scrape: &Scrape, read: impl Fn(&TaskStatus) -> V) -> Vec<MetricSample> {
+    let all = scrape.node.iter().flat_map(|node| &node.tasks);
+    by_label(all.map(|(name, task)| (name, read(task))))
 }
 
 fn linked<V: Into<MetricValue>>(scrape: &Scrape, read: impl Fn(&LinkedScrape) -> V) -> Vec<MetricSample> {

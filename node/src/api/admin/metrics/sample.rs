@@ -9,7 +9,7 @@ use quipu_client::protocol::metrics::{ProcessUsage, StageLatencySample};
 use quipu_client::protocol::{NodeStatus, OrderingEngine};
 use quipu_crypto::id::Slot;
 use quipu_ledger::governance::Level;
-use quipu_ledger::store::StoreStats;
+use quipu_ledger::store::{StoreStats, TaskStatus};
 
 use super::linked::LinkedScrape;
 use crate::api::admin::health::{FailedCheck, Health, NodeHandles};
@@ -53,6 +53,7 @@ pub(super) struct NodeScrape {
     /// RocksDB statistics, or `None` if they could not be read.
     pub(super) store: Option<StoreStats>,
     pub(super) pruned: u64,
+    pub(super) tasks: BTreeMap<&'static str, TaskStatus>,
     pub(super) archive: Option<ArchiveScrape>,
     /// Intents and shards, or `None` if the state could not be read.
     pub(super) linked: Option<LinkedScrape>,
@@ -128,6 +129,7 @@ impl Scrape {
                     peers: others.map(|node| (node.name.clone(), session(node.slot))).collect(),
                     store: running.store.stats().ok(),
                     pruned: running.store.pruned().get(),
+                    tasks: running.store.tasks().statuses(),
                     archive: ArchiveScrape::now(running, &status),
                     linked: LinkedScrape::now(running).ok(),
                     status,
