@@ -38,13 +38,20 @@ fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
 
     let checks = examined(&network, &leader, 0);
     assert_eq!(verdicts(&checks, "peer"), ["fine", "fine"], "{checks:?}");
-    for check in ["configuration", "store", "this node", "clock", "engine"] {
+    for check in ["configuration", "store", "this node", "clock", "engine", "tasks"] {
         assert_eq!(verdicts(&checks, check), ["fine"], "{checks:?}");
     }
     let silent = checks
         .iter()
         .filter(|(_, verdict, hint)| verdict != "fine" && hint.is_null());
     assert_eq!(silent.count(), 0, "each says what to do: {checks:?}");
+
+    // A file in place of the directory of backups.
+    std::fs::write(network.path(&format!("{leader}/backups")), "").unwrap();
+    let backup = network.run(&format!("backup create --node {leader}"));
+    assert!(backup.error().1.contains("the backup failed"));
+    let checks = examined(&network, &leader, 1);
+    assert_eq!(verdicts(&checks, "tasks"), ["wrong"], "{checks:?}");
 
     network.quipu(&["network", "stop", &leader, "--kill"]).expect(0);
     let top = network.ok("top --once");

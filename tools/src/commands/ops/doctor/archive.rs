@@ -122,7 +122,7 @@ fn pruned_below(prepared: &PreparedNode) -> Option<Height> {
 }
 
 /// The node's answer to `/readyz`, if it serves that over plain HTTP.
-fn readiness(prepared: &PreparedNode) -> Option<Value> {
+pub(super) fn readiness(prepared: &PreparedNode) -> Option<Value> {
     let operations = &prepared.config.operations;
     let address = operations.listen.filter(|_| operations.tls.is_none())?;
     let (mut stream, mut answer) = (TcpStream::connect_timeout(&address, TIMEOUT).ok()?, String::new());
