@@ -130,6 +130,7 @@ impl Database {
             }
         };
         let db = opened.map_err(|error| classify_open_error(dir, mode, &error))?;
+        let tasks = Tasks::default();
         Ok(Self {
             db: Arc::new(db),
             dir: dir.to_owned(),
@@ -137,10 +138,10 @@ impl Database {
             is_scratch: AtomicBool::new(false),
             writable: matches!(mode, OpenMode::Create | OpenMode::Write),
             cache_sampler: AtomicU32::new(0),
-            overlay: SharedOverlay::default(),
+            overlay: SharedOverlay::new(tasks.clone()),
             overlay_capacity: options::overlay_capacity(settings),
             logged_bytes: AtomicUsize::new(0),
-            tasks: Tasks::default(),
+            tasks,
         })
     }
 

@@ -29,6 +29,7 @@ use self::layer::Layer;
 use self::records::Records;
 use crate::storage::store::error::StoreError;
 use crate::storage::store::schema::Family;
+use crate::storage::store::tasks::Tasks;
 
 /// A value for each column family.
 #[derive(Clone, Debug, Default)]
@@ -91,6 +92,8 @@ pub(super) struct SharedOverlay {
     current: Arc<RwLock<OverlayView>>,
     /// Held while appending or freezing, and while waiting for a drain.
     writer: Mutex<Drain>,
+    /// Shows a failed drain at once. The store's writers learn of it only at the next drain.
+    tasks: Tasks,
 }
 
 /// The drain of the frozen layer.
@@ -109,6 +112,13 @@ pub(crate) struct OverlayView {
 }
 
 impl SharedOverlay {
+    pub(super) fn new(tasks: Tasks) -> Self {
+        Self {
+            tasks,
+            ..Self::default()
+        }
+    }
+
     /// Returns the current view, and the result of `read_database`, which runs before the view is replaced. So a
     /// snapshot or an iterator that it creates has all records before the view's, and none after them.
     pub(super) fn view_with<T>(&self, read_database: impl FnOnce() -> T) -> (OverlayView, T) {
@@ -162,9 +172,9 @@ impl SharedOverlay {
             active: drained.map(Layer::emptied).unwrap_or_default(),
             frozen: Some(full.clone()),
         };
-        let (db, current) = (Arc::clone(db), Arc::clone(&self.current));
+        let (db, current, tasks) = (Arc::clone(db), Arc::clone(&self.current), self.tasks.clone());
         let spawned = thread::Builder::new().name("drain".to_owned()).spawn(move || {
-            full.write(&db)?;
+            full.write(&db).inspect_err(|error| _ = tasks.failed("drain", error))?;
             current.write().frozen = None;
             Ok(full)
         });

@@ -250,3 +250,16 @@ fn after_a_failed_drain_its_records_stay_visible_and_no_later_ones_are_written()
         None
     );
 }
+
+#[test]
+fn a_failed_drain_is_reported_as_a_failing_task() {
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    drop(open(dir.path(), 1 << 20));
+    let read_only = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Read(scratch.path())).unwrap();
+    let mut block = BlockRecords::default();
+    block.put(FAMILY, b"key", Some(b"value"));
+    read_only.overlay.append(&block);
+    read_only.overlay.start_drain(&read_only.db).unwrap();
+    let error = read_only.overlay.wait().unwrap_err();
+    assert_eq!(read_only.tasks.statuses()["drain"].error, Some(error.to_string()));
+}
