@@ -14,11 +14,14 @@ mod witness;
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::os::unix::fs::{MetadataExt as _, chown};
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
-use quipu_node::config::{CONFIG_FILE, ConfigFile, NEXT_PUBLIC_FILE, NodeSettings, PUBLIC_FILE, node_dir};
+use quipu_node::config::{
+    CONFIG_FILE, ConfigFile, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, NodeSettings, PUBLIC_FILE, node_dir, owner,
+};
 use quipu_node::help_examples::WithExamples as _;
 use quipu_node::inbox::ExitReason;
 use quipu_node::passphrase::PassphraseArgs;
@@ -99,7 +102,7 @@ enum Command {
     ///
     /// Run it with only --dir to compare the surviving nodes. On the node with the most recent chain, write a recovery
     /// request with --request, have the organisations sign it with `quipu request sign`, and apply it with --signed.
-    /// Only that last step changes the chain.
+    /// Only that last step writes into the node's directory.
     Recover(RecoverArgs),
     /// Contribute a disk to the archive that the members hold together
     ///
@@ -192,7 +195,9 @@ impl Cli {
                 address,
                 passphrase,
             } => {
+                owner::check_node(&dir)?;
                 let public = node_dir::generate_next_key(&dir, address, passphrase.read(true)?.as_deref())?;
+                share_next_key(&dir);
                 let file = dir.join(NEXT_PUBLIC_FILE);
                 print_stdout(&format!(
                     "next key     {}\npublic file  {}\n\
@@ -279,8 +284,26 @@ impl InitArgs {
     }
 }
 
-fn run(dir: &std::path::Path, passphrase: Option<&str>, log: Option<&str>) -> anyhow::Result<()> {
+/// In a directory that a group shares, the node may run as another user than the one who created the next key. So that
+/// key gets the group and the mode of the current one.
+fn share_next_key(dir: &Path) {
+    let next = dir.join(NEXT_KEY_FILE);
+    if let (Ok(current), Ok(created)) = (dir.join(KEY_FILE).metadata(), next.metadata())
+        && current.uid() != created.uid()
+        && current.mode() & 0o040 != 0
+        && let Err(error) = chown(&next, None, Some(current.gid()))
+            .and_then(|()| std::fs::set_permissions(&next, current.permissions()))
+    {
+        logging::print_line(&format!(
+            "quipu-node: warning: cannot give {NEXT_KEY_FILE} the group of {KEY_FILE}: {error}; make sure that the \
+             node's user can read it"
+        ));
+    }
+}
+
+fn run(dir: &Path, passphrase: Option<&str>, log: Option<&str>) -> anyhow::Result<()> {
     signals::ignore_harmless();
+    owner::check_node(dir)?;
     let runtime = quipu_client::transport::runtime().context("cannot start the async runtime")?;
     // Before the configuration is read, so that no later change to it is missed.
     let hangups = runtime.block_on(async { signals::listen_for_sighup() })?;

@@ -12,6 +12,7 @@ mod index;
 mod inherit;
 mod invalid;
 pub mod node_dir;
+pub mod owner;
 mod proxy;
 mod scrub;
 pub mod staging;

@@ -23,6 +23,7 @@ use quipu_ledger::policy::Detail;
 use quipu_ledger::rule_list::Refusal;
 use quipu_ledger::transaction::SigningError;
 use quipu_node::clock;
+use quipu_node::config::owner::OtherOwner;
 use quipu_node::passphrase::PassphraseFileError;
 
 /// Clock skew up to which the network's time is not reported as being ahead.
@@ -187,6 +188,12 @@ impl From<&Refusal> for CliError {
             .as_ref()
             .map(|error| format!(" (error: {})", escape_inline(error.as_bytes())));
         Self::refused(refusal.detail, format!("{rule}{}", error.unwrap_or_default())).rule(Some(&rule))
+    }
+}
+
+impl From<OtherOwner> for CliError {
+    fn from(error: OtherOwner) -> Self {
+        Self::general("other_owner", error)
     }
 }
 

@@ -43,7 +43,7 @@ pub(super) enum CreateBackupError {
     NoSpace { dir: PathBuf, room: DiskSpace, floor: u64 },
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
-    #[error("the store could not be copied: {0}")]
+    #[error("the store could not be copied: {0}; `quipu doctor` checks the disk and the owners of the node's files")]
     Store(#[from] StoreError),
     #[error(transparent)]
     Backup(#[from] BackupError),

@@ -11,7 +11,7 @@ use quipu_client::SeedNode;
 use quipu_crypto::key_file;
 use quipu_genesis::ceremony;
 use quipu_node::api::admin::archive_peer::PeerAdminServer;
-use quipu_node::config::node_dir;
+use quipu_node::config::{node_dir, owner};
 use quipu_node::passphrase::PassphraseArgs;
 use quipu_node::telemetry::logging::LogFilter;
 use quipu_ring::{ArchivePeer, MAX_PEERS_PER_MEMBER, PeerSettings};
@@ -71,6 +71,7 @@ pub(super) struct ArchivePeerArgs {
 impl ArchivePeerArgs {
     pub(super) fn run(self) -> anyhow::Result<()> {
         signals::ignore_harmless();
+        owner::check(&self.dir, "peer.lock")?;
         let address = self.address;
         let listen = self
             .listen

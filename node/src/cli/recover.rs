@@ -1,6 +1,7 @@
 //! The `recover` subcommand: forced recovery after a permanent loss of quorum.
 //!
-//! The chain is changed only with `--signed`. The operator sees which blocks will be lost before the request is signed.
+//! Only `--signed` writes into the node's directory. The operator sees which blocks will be lost before the request is
+//! signed.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use anyhow::Context as _;
 use clap::Args;
 use quipu_client::change_request::RequestFile;
 use quipu_ledger::recovery::SignedRecovery;
+use quipu_node::config::owner;
 use quipu_node::passphrase::PassphraseArgs;
 use quipu_node::start;
 use quipu_node::start::force_recover::{ProbedPeer, Survivor};
@@ -39,6 +41,9 @@ pub(super) struct RecoverArgs {
 
 impl RecoverArgs {
     pub(super) fn run(&self) -> anyhow::Result<()> {
+        if self.signed.is_some() {
+            owner::check_node(&self.dir)?;
+        }
         let prepared = start::prepare(&self.dir, self.passphrase.read(true)?.as_deref())?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

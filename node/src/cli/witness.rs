@@ -8,7 +8,7 @@ use clap::Args;
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::key_file::{self, KeyFileError};
 use quipu_genesis::ceremony;
-use quipu_node::config::node_dir;
+use quipu_node::config::{node_dir, owner};
 use quipu_node::passphrase::PassphraseArgs;
 use quipu_node::telemetry::logging::LogFilter;
 use quipu_node::witness::{self, WitnessServer};
@@ -56,6 +56,7 @@ impl WitnessArgs {
                 self.dir.display(),
             ));
         };
+        owner::check(&self.dir, "head")?;
         LogFilter::begin_queued(&node_dir::default_config(listen), self.log.as_deref())?;
         raise_open_file_limit();
         let witness = WitnessServer::open(&self.dir, network, passphrase.as_deref())?;

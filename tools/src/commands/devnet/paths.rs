@@ -11,7 +11,7 @@ use std::process::Command;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key_file::{self, KeyFileError};
 use quipu_genesis::Genesis;
-use quipu_node::config::{CONFIG_FILE, ConfigFile, KEY_FILE};
+use quipu_node::config::{CONFIG_FILE, ConfigFile, KEY_FILE, owner};
 use tempfile::NamedTempFile;
 
 use super::companion::Companion;
@@ -131,6 +131,9 @@ impl Devnet {
 /// Takes the exclusive lock on `dir`, waiting if necessary. It is held until the returned file is dropped.
 pub(super) fn lock(dir: &Path) -> Result<File, CliError> {
     let path = dir.join(LOCK_FILE);
+    if path.exists() {
+        owner::check(dir, LOCK_FILE)?;
+    }
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
     let file = file.map_err(|error| CliError::file(&path, "open", &error))?;
     file.lock().map_err(|error| CliError::file(&path, "lock", &error))?;

@@ -12,7 +12,7 @@ use quipu_client::Client;
 use quipu_crypto::id::{Height, Incarnation, Slot};
 use quipu_genesis::{Genesis, NodeFile};
 use quipu_ledger::atomic_file::{self, WriteOptions};
-use quipu_node::config::{self, ExtraSections, NodeSettings, PUBLIC_FILE, node_dir};
+use quipu_node::config::{self, ExtraSections, NodeSettings, PUBLIC_FILE, node_dir, owner};
 
 use super::paths::{Devnet, DevnetNode, LOCK_FILE};
 use crate::args::GlobalArgs;
@@ -93,6 +93,7 @@ pub(crate) fn follow_change(files: &[PathBuf], replaced: Option<&str>, global: &
         return;
     };
     let follow = || {
+        owner::check(dir, LOCK_FILE)?;
         let devnet = Devnet::open(dir)?;
         let replaced = devnet.nodes.iter().find(|node| Some(node.name.as_str()) == replaced);
         files

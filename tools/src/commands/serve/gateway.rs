@@ -14,6 +14,7 @@ use quipu_gateway::{
 };
 use quipu_genesis::Genesis;
 use quipu_node::config::http::Tls;
+use quipu_node::config::owner;
 use serde::Serialize;
 use tokio::runtime::{Builder, Runtime};
 
@@ -109,6 +110,7 @@ impl Gateway {
         let genesis = genesis_of(global)?;
         let development_key = self.development_key(global, &genesis);
         let dir = self.dir.ok_or_else(|| CliError::usage("--dir is required"))?;
+        owner::check(&dir, "idempotency")?;
         let token_file = development_key
             .as_ref()
             .map(|_| dir.join("token").display().to_string());

@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use clap::Args;
-use quipu_archive::{Archive, ArchiveError, ArchiveWriter, Listing, SegmentLength};
+use quipu_archive::{Archive, ArchiveError, ArchiveWriter, Listing, MANIFEST_FILE, SegmentLength};
 use quipu_crypto::id::Height;
 use quipu_ledger::verify::{self, AuditFinding, FindingKind, FindingLocation};
+use quipu_node::config::owner;
 use serde_json::{Value, json};
 
 use crate::args::GlobalArgs;
@@ -52,6 +53,10 @@ impl Create {
         if quipu_ring::check_addresses(std::slice::from_ref(&self.to)).is_ok() {
             let hint = format!("write ring://{0} for archive peers, or ./{0} for a directory", self.to);
             return Err(CliError::usage(format!("{} looks like an address", self.to)).hint(hint));
+        }
+        // A node may be writing to this archive.
+        if Path::new(&self.to).join(MANIFEST_FILE).exists() {
+            owner::check(Path::new(&self.to), MANIFEST_FILE)?;
         }
         let backend = self.access.archives(global, output).connect(&self.to)?;
         let source = self.access.open(&self.source, global, output)?;
