@@ -29,7 +29,6 @@ use std::sync::{Arc, OnceLock};
 
 pub use archived::{BlockArchive, PageDeadline};
 pub use checkpoint::StoreSummary;
-use db::blob_gc::BlobGc;
 use db::compactor::Compactor;
 pub use db::options::StoreOptions;
 pub(crate) use db::scan::{FamilyScan, ScanSource};
@@ -96,7 +95,6 @@ struct StoreInner {
     executor_exists: AtomicBool,
     /// Cached subtree roots of the Merkle tree under `chain_root`.
     chain_subtrees: Mutex<ChainSubtrees>,
-    blob_gc: Mutex<BlobGc>,
     /// Whether the log had a corrupt tail when the store was opened.
     had_corrupt_tail: bool,
 }
@@ -207,8 +205,9 @@ impl Store {
             log::repair::truncate_corrupt_tail(&database, tip)?;
         }
         let database = Arc::new(database);
-        let trigger = usize::try_from(options.merge_at).unwrap_or(1);
-        let compactor = database.is_writable().then(|| Compactor::start(&database, trigger));
+        let missing = MissingRanges::read(&database)?;
+        let start = || Compactor::start(&database, options, missing.pruned, log::prune::deletion);
+        let compactor = database.is_writable().then(start);
         let inner = Arc::new(StoreInner {
             compactor: compactor.transpose()?,
             index: journal::SharedIndex::default(),
@@ -219,7 +218,7 @@ impl Store {
                 executed,
                 replay_set_complete_after: None,
             }),
-            missing: Mutex::new(MissingRanges::read(&database)?),
+            missing: Mutex::new(missing),
             upgrades: Mutex::new(upgrades),
             initial_governance: Mutex::default(),
             may_have_shards: may_have_shards.into(),
@@ -229,7 +228,6 @@ impl Store {
             poison: OnceLock::new(),
             executor_exists: AtomicBool::new(false),
             chain_subtrees: Mutex::default(),
-            blob_gc: Mutex::default(),
             had_corrupt_tail: damaged,
             database,
         });
@@ -275,11 +273,7 @@ impl Store {
     /// # Errors
     /// If the file system cannot be queried.
     pub fn free_space(&self) -> Result<u64, StoreError> {
-        let stats = rustix::fs::statvfs(self.dir()).map_err(|error| StoreError::System {
-            what: "querying free disk space",
-            error: error.to_string(),
-        })?;
-        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+        self.0.database.free_space()
     }
 
     /// Flushes all memtables, which makes the derived data durable.

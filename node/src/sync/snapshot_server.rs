@@ -1,12 +1,13 @@
 //! The snapshot server, which offers a snapshot of this node's state to peers in state sync.
 //!
-//! A snapshot is created on the first request, and released once it is idle. All peers share one snapshot, and one
+//! A snapshot is created on the first request, and released once it is idle or stale. All peers share one snapshot, and one
 //! low-priority thread reads it, so the cost does not grow with the number of peers. The client service authorises
 //! requests, and the ledger crate defines the snapshot format.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender};
 use parking_lot::Mutex;
@@ -22,6 +23,11 @@ use crate::limits::LONG_POLL_TIMEOUT;
 
 /// An idle snapshot is released after this time, because it makes RocksDB retain overwritten values.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A snapshot is also released if no new chunk of it was asked for in this time. Otherwise a peer that keeps starting
+/// over would hold it for ever, and with it this node's pruning and disk space.
+const STALE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+/// The name under which failures are reported.
+const TASK: &str = "snapshot-server";
 /// Maximum number of queued requests.
 const MAX_QUEUED_REQUESTS: usize = 64;
 
@@ -81,7 +87,8 @@ impl SnapshotServer {
             .name("image".to_owned())
             .spawn(move || inner.serve(&queue));
         if let Err(error) = spawned {
-            tracing::error!(%error, "cannot start the snapshot thread");
+            let error = format!("cannot start the snapshot thread: {error}");
+            self.0.store.tasks().failed(TASK, &error);
             return false;
         }
         let sent = sender.try_send(request).is_ok();
@@ -91,25 +98,72 @@ impl SnapshotServer {
 }
 
 impl SnapshotServerInner {
-    /// Creates a snapshot and serves requests until it is idle.
+    /// Serves one snapshot. After a failure, the next request starts another thread.
     fn serve(&self, requests: &Receiver<SnapshotRequest>) {
         crate::priority::lower_thread_priority();
-        let snapshot = match StateSnapshot::take(&self.store) {
-            Ok(Some(snapshot)) => snapshot,
-            Ok(None) => return fail_queued_requests(requests, "the state exceeds the maximum size of a snapshot"),
-            Err(error) => return fail_queued_requests(requests, &error.to_string()),
-        };
+        // The peer's own retries are the back-off.
+        let _backoff = self.store.tasks().attempt(TASK, || {
+            self.serve_snapshot(requests).inspect_err(|reason| {
+                for SnapshotRequest { reply, .. } in requests.try_iter() {
+                    let _gone = reply.send(unavailable(reason));
+                }
+            })
+        });
+    }
+
+    /// Creates a snapshot and serves requests until it is idle or stale. Fails if its last read has failed.
+    fn serve_snapshot(&self, requests: &Receiver<SnapshotRequest>) -> Result<(), String> {
+        let snapshot = StateSnapshot::take(&self.store).map_err(|error| error.to_string())?;
+        let snapshot = snapshot.ok_or("the state exceeds the maximum size of a snapshot")?;
         let signed = snapshot.manifest().clone().sign(&self.key);
         let (height, chunks) = (signed.manifest.height, signed.manifest.chunks.len());
         tracing::info!(%height, chunks, "created a state snapshot for a lagging peer");
+        let (mut progress, mut last_read) = (Progress::new(Instant::now()), Ok(()));
         while let Ok(SnapshotRequest { chunk, reply }) = requests.recv_timeout(IDLE_TIMEOUT) {
-            let response = build_response(&snapshot, &signed, chunk).unwrap_or_else(|error| {
-                tracing::error!(%error, "cannot read the state snapshot");
-                ResponseBody::Unavailable(Unavailable::Store(error.to_string()))
-            });
-            let _gone = reply.send(response);
+            let response = build_response(&snapshot, &signed, chunk).map_err(|error| error.to_string());
+            let served = match &response {
+                Ok(ResponseBody::Supply(SyncResponse::Chunk(Some(_)))) => {
+                    self.store.tasks().succeeded(TASK);
+                    last_read = Ok(());
+                    chunk
+                }
+                Ok(_) => None,
+                Err(error) => {
+                    self.store.tasks().failed(TASK, error);
+                    last_read = Err(error.clone());
+                    None
+                }
+            };
+            let _gone = reply.send(response.unwrap_or_else(|error| unavailable(&error)));
+            if progress.is_stale_after(served, Instant::now()) {
+                break;
+            }
         }
         tracing::info!(%height, "released the idle state snapshot");
+        last_read
+    }
+}
+
+/// The chunks of a snapshot that have been served, and when the last new one was.
+struct Progress {
+    served: BTreeSet<Hash>,
+    last_new: Instant,
+}
+
+impl Progress {
+    const fn new(now: Instant) -> Self {
+        Self {
+            served: BTreeSet::new(),
+            last_new: now,
+        }
+    }
+
+    /// Accounts for a response, which had the chunk `served` if it had any.
+    fn is_stale_after(&mut self, served: Option<Hash>, now: Instant) -> bool {
+        if served.is_some_and(|chunk| self.served.insert(chunk)) {
+            self.last_new = now;
+        }
+        now.saturating_duration_since(self.last_new) >= STALE_TIMEOUT
     }
 }
 
@@ -125,9 +179,21 @@ fn build_response(
     Ok(ResponseBody::Supply(response))
 }
 
-fn fail_queued_requests(requests: &Receiver<SnapshotRequest>, reason: &str) {
-    tracing::error!(reason, "cannot create a state snapshot");
-    for SnapshotRequest { reply, .. } in requests.try_iter() {
-        let _gone = reply.send(ResponseBody::Unavailable(Unavailable::Store(reason.to_owned())));
+fn unavailable(reason: &str) -> ResponseBody {
+    ResponseBody::Unavailable(Unavailable::Store(reason.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_chunks_keep_a_snapshot() {
+        let (start, chunk) = (Instant::now(), |byte| Some(Hash::from_bytes([byte; 32])));
+        let mut progress = Progress::new(start);
+        let mut is_stale =
+            |served, minutes: u64| progress.is_stale_after(served, start + Duration::from_secs(minutes * 60));
+        assert!(!is_stale(chunk(1), 20) && !is_stale(chunk(2), 40) && !is_stale(chunk(1), 60));
+        assert!(is_stale(None, 70) && is_stale(chunk(2), 70));
     }
 }

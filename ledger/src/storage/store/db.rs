@@ -1,6 +1,6 @@
 //! The RocksDB wrapper: opening, column family lookup, reads, atomic batch writes and error conversion.
 
-pub(crate) mod blob_gc;
+mod blob_gc;
 pub(crate) mod compactor;
 pub(crate) mod cursor;
 pub(crate) mod open_files;
@@ -8,6 +8,7 @@ pub(crate) mod options;
 pub(crate) mod overlay;
 pub(crate) mod scan;
 pub(crate) mod snapshot;
+mod space;
 pub(crate) mod stats;
 
 use std::io;
@@ -15,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
+use parking_lot::RwLock;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
     BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, ErrorKind, FlushOptions, LiveFile, ReadOptions,
@@ -66,6 +68,8 @@ pub(crate) struct Database {
     overlay_capacity: usize,
     /// The bytes written to the WAL since the overlay was drained.
     logged_bytes: AtomicUsize,
+    /// Writers share it, except in [`Self::write_apart`].
+    write_gate: RwLock<()>,
     pub(super) tasks: Tasks,
 }
 
@@ -141,6 +145,7 @@ impl Database {
             overlay: SharedOverlay::new(tasks.clone()),
             overlay_capacity: options::overlay_capacity(settings),
             logged_bytes: AtomicUsize::new(0),
+            write_gate: RwLock::default(),
             tasks,
         })
     }
@@ -186,13 +191,6 @@ impl Database {
     /// An integer property of the whole database, or 0 if RocksDB does not report it.
     pub(super) fn db_int_property(&self, property: &str) -> Result<u64, StoreError> {
         Ok(self.db.property_int_value(property)?.unwrap_or(0))
-    }
-
-    /// Sets a boolean option of a column family until the database is closed.
-    pub(super) fn set_bool_option(&self, family: Family, option: &str, on: bool) -> Result<(), StoreError> {
-        Ok(self
-            .db
-            .set_options_cf(self.family(family)?, &[(option, &on.to_string())])?)
     }
 
     pub(super) fn get(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
@@ -301,7 +299,14 @@ impl Database {
         range: (&[u8], &[u8]),
         should_continue: impl Fn() -> bool,
     ) -> Result<(), StoreError> {
+        let records = self.scan_with_deleted(family, [range.1, &[0]].concat())?;
+        read_range(records, range, should_continue).map_err(|error| read_error(family, error))
+    }
+
+    /// A scan of the keys below `end` that ignores range deletions. Fails if it would open too many files.
+    fn scan_with_deleted(&self, family: Family, end: Vec<u8>) -> Result<FamilyScan<'_>, StoreError> {
         let mut options = bulk_read();
+        options.set_iterate_upper_bound(end);
         #[expect(deprecated, reason = "the only way to read the records that a range deletion covers")]
         options.set_ignore_range_deletions(true);
         let records = self.scan_source(family)?.scan(open_files::budget(), options);
@@ -311,7 +316,7 @@ impl Database {
                 error: format!("{} has too many tables for the limit on open files", family.name()),
             });
         }
-        read_range(records, range, should_continue).map_err(|error| read_error(family, error))
+        Ok(records)
     }
 
     /// [`Self::check_tables`] for the range of one table that overlaps no other. Point lookups are enough for it, and
@@ -405,6 +410,7 @@ impl Database {
         let mut options = WriteOptions::default();
         options.set_sync(durability == Durability::Synced);
         options.disable_wal(durability == Durability::Derived);
+        let _shared = self.write_gate.read();
         Ok(self.db.write_opt(batch, &options)?)
     }
 

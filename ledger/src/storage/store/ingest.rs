@@ -156,7 +156,9 @@ impl Store {
         for family in [Family::State, Family::Recent, Family::Journal] {
             batch.delete_range_cf(self.0.database.family(family)?, [].as_slice(), schema::ABOVE_ALL_KEYS);
         }
-        self.write_ingested(batch, Durability::Derived)
+        self.write_ingested(batch, Durability::Derived)?;
+        self.note_state_cleared();
+        Ok(())
     }
 
     /// Writes state records from a snapshot.

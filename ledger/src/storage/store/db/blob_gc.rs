@@ -1,121 +1,304 @@
-//! Control of RocksDB's blob garbage collection, which frees the space of overwritten state values.
+//! Frees the space of overwritten and deleted state values that are in blob files (garbage). The compactor drives it.
 //!
-//! To free a blob file, a compaction copies the live values out of it. RocksDB picks files by age alone, so in a state
-//! that only grows it would copy much and free nothing. Collection is therefore enabled only while there is enough
-//! garbage. One compaction discovers garbage and later ones free it, so the thresholds are not upper bounds.
+//! RocksDB learns of garbage only in a compaction, and schedules compactions by the size of tables, in which a large
+//! value is a reference of a few bytes. So there are three steps:
+//!
+//! 1. *Count.* If enough keys were overwritten or deleted, and after each start, read the state and add up its live
+//!    values. This writes nothing, and finds a corrupt table before a compaction would stop all writes because of it.
+//! 2. *Merge.* If there is enough garbage, compact the state's tables. RocksDB then knows the garbage of each blob
+//!    file, and deletes the files that have nothing else.
+//! 3. *Copy.* If enough garbage remains, copy the live values out of the oldest files. RocksDB cannot choose files in
+//!    any other way, so a state without garbage would be copied in vain, and its own collection stays off otherwise.
 
-use super::Database;
-use crate::storage::store::Store;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use super::options::MIN_STATE_BLOB;
+use super::{Database, bulk_read, read_error};
+use crate::chain::change::KeyChange;
 use crate::storage::store::error::StoreError;
-use crate::storage::store::schema::Family;
+use crate::storage::store::schema::{ABOVE_ALL_KEYS, Family};
 
-/// The number of blocks between checks. Garbage only shows after a compaction, which is far less frequent.
-const CHECK_INTERVAL_BLOCKS: u32 = 64;
-/// Collection starts when more than 1 in this many blob bytes is garbage.
-const START_AT_ONE_IN: u64 = 5;
-/// Collection stops at 1 in this many bytes. The hysteresis avoids rewriting RocksDB's options file often.
-const STOP_AT_ONE_IN: u64 = 10;
+const MIB: u64 = 1024 * 1024;
+/// Less garbage than this is left alone.
+const MIN_GARBAGE: u64 = 8 * MIB;
+/// So is garbage that is less than 1 in this many bytes of the state's files.
+const GARBAGE_ONE_IN: u64 = 5;
+/// One step copies at most this much, or as much as the tables that it rewrites, because other compactions wait for it.
+const MAX_COPY: u64 = 256 * MIB;
+/// The bytes that a record of a blob file has besides its key and value.
+const BLOB_HEADER: u64 = 32;
+/// How long one step of a count reads. It holds no iterator between steps.
+const COUNT_STEP: Duration = Duration::from_millis(20);
+/// The pause after a count is this many times its working time, and at least [`MIN_COUNT_PAUSE`].
+const COUNT_PAUSE_FACTOR: u32 = 30;
+const MIN_COUNT_PAUSE: Duration = Duration::from_secs(10);
+/// The same after a step that copies.
+const COPY_PAUSE_FACTOR: u32 = 4;
+/// How often the sizes are looked at while there is nothing to do.
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// Whether blob garbage collection is enabled in RocksDB.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum BlobGcState {
-    #[default]
-    Off,
-    On,
-    /// Setting the option failed, and may or may not have taken effect.
-    Unknown,
-}
-
-/// Turns blob garbage collection on and off according to the share of garbage.
+/// An upper bound of the garbage since the last count. Execution does not read the values that it replaces, so it does
+/// not know their sizes.
 #[derive(Debug, Default)]
-pub(crate) struct BlobGc {
-    state: BlobGcState,
-    blocks_until_check: u32,
+pub(super) struct Churn {
+    /// The number of keys that were overwritten or deleted, or `u64::MAX` if it is unknown.
+    replaced: AtomicU64,
+    /// The size of the largest record that was written or counted.
+    largest: AtomicU64,
 }
 
-impl Store {
-    /// Must be called once for each executed block.
-    pub(crate) fn tick_blob_gc(&self) {
-        let mut blob_gc = self.0.blob_gc.lock();
-        // An error only delays freeing space, and the next check retries. A failing disk shows in the next write.
-        let _retried_later = blob_gc.tick(&self.0.database);
+impl Churn {
+    /// Accounts for the changes of a block, which must have been written.
+    pub(super) fn add(&self, changes: &[KeyChange<'_>]) {
+        let (mut replaced, mut largest) = (0_u64, 0);
+        for change in changes {
+            replaced = replaced.saturating_add(change.before.is_some().into());
+            let value = change.after.as_ref().map_or(&[][..], |stored| stored.value);
+            largest = largest.max(record_bytes(change.key.as_bytes(), value));
+        }
+        self.largest.fetch_max(largest, Ordering::Relaxed);
+        let add = |count: u64| Some(count.saturating_add(replaced));
+        let _always_ok = self.replaced.fetch_update(Ordering::Release, Ordering::Relaxed, add);
+    }
+
+    pub(super) fn set_unknown(&self) {
+        self.replaced.store(u64::MAX, Ordering::Release);
+    }
+
+    fn max_garbage(&self) -> u64 {
+        let largest = self.largest.load(Ordering::Relaxed).max(MIN_STATE_BLOB);
+        self.replaced.load(Ordering::Relaxed).saturating_mul(largest)
     }
 }
 
+/// The progress of the three steps.
+#[derive(Debug)]
+pub(super) struct BlobGc {
+    phase: Phase,
+    next_count: Instant,
+    next_copy: Instant,
+}
+
+#[derive(Debug)]
+enum Phase {
+    Idle,
+    Counting(Count),
+    /// A compaction keeps the values that a snapshot can read, so it waits for those before this sequence number.
+    Merging(u64),
+}
+
+#[derive(Debug, Default)]
+struct Count {
+    /// The first key that is not counted yet.
+    next: Vec<u8>,
+    /// The bytes in blob files that the keys before it need.
+    live: u64,
+    took: Duration,
+}
+
 impl BlobGc {
-    fn tick(&mut self, database: &Database) -> Result<(), StoreError> {
-        self.blocks_until_check = self.blocks_until_check.saturating_sub(1);
-        if self.blocks_until_check > 0 {
-            return Ok(());
+    pub(super) const fn new(now: Instant) -> Self {
+        Self {
+            phase: Phase::Idle,
+            next_count: now,
+            next_copy: now,
         }
-        self.blocks_until_check = CHECK_INTERVAL_BLOCKS;
-        let total = database.int_property(Family::State, "rocksdb.live-blob-file-size")?;
-        let garbage = database.int_property(Family::State, "rocksdb.live-blob-file-garbage-size")?;
-        let one_in = match self.state {
-            BlobGcState::On => STOP_AT_ONE_IN,
-            BlobGcState::Off | BlobGcState::Unknown => START_AT_ONE_IN,
-        };
-        let enable = garbage.saturating_mul(one_in) > total;
-        let new_state = if enable { BlobGcState::On } else { BlobGcState::Off };
-        if new_state != self.state {
-            self.state = BlobGcState::Unknown;
-            database.set_bool_option(Family::State, "enable_blob_garbage_collection", enable)?;
-            self.state = new_state;
+    }
+
+    /// Does the work that is due, if it needs at most `room` bytes of disk. After an error, the same work stays due.
+    pub(super) fn step(
+        &mut self,
+        database: &Database,
+        churn: &Churn,
+        room: u64,
+        now: Instant,
+    ) -> Result<(), StoreError> {
+        match &mut self.phase {
+            Phase::Idle if now < self.next_count => {}
+            Phase::Idle => {
+                let sizes = StateSizes::read(database)?;
+                if sizes.is_worth_freeing(churn.max_garbage().min(sizes.blobs)) {
+                    churn.replaced.swap(0, Ordering::Acquire);
+                    self.phase = Phase::Counting(Count::default());
+                    database.drain()?;
+                }
+                self.next_count = after(now, IDLE_PAUSE);
+            }
+            Phase::Counting(count) => {
+                if count.advance(database, churn)? {
+                    let sizes = StateSizes::read(database)?;
+                    let pause = count.took.saturating_mul(COUNT_PAUSE_FACTOR);
+                    self.next_count = after(now, pause.max(MIN_COUNT_PAUSE));
+                    self.phase = if sizes.is_worth_freeing(sizes.blobs.saturating_sub(count.live)) {
+                        Phase::Merging(database.last_sequence())
+                    } else {
+                        Phase::Idle
+                    };
+                }
+            }
+            Phase::Merging(sequence) if database.has_snapshot_before(*sequence)? => {}
+            Phase::Merging(_) => {
+                check_room(StateSizes::read(database)?.tables, room)?;
+                database.flush()?;
+                merge(database)?;
+                self.phase = Phase::Idle;
+                // The room has changed, so copying waits for the next step.
+                return Ok(());
+            }
+        }
+        // A count in progress does not hold up copying, because it can take long.
+        if now >= self.next_copy {
+            let started = Instant::now();
+            copy(database, room)?;
+            let took = started.elapsed();
+            let pause = took.saturating_mul(COPY_PAUSE_FACTOR).max(IDLE_PAUSE);
+            self.next_copy = after(now, took.saturating_add(pause));
         }
         Ok(())
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::ops::Range;
-
-    use rocksdb::WriteBatch;
-
-    use super::*;
-    use crate::storage::store::StoreOptions;
-    use crate::storage::store::db::{Durability, OpenMode};
-
-    /// Writes values into a new blob file, compacts all tables, and runs a garbage check.
-    fn write(database: &Database, reclaimer: &mut BlobGc, keys: Range<u32>) {
-        let mut batch = WriteBatch::default();
-        for key in keys {
-            // Little end first, so that the tables overlap.
-            batch.put_cf(database.family(Family::State).unwrap(), key.to_le_bytes(), [7; 1_000]);
+impl Count {
+    /// Reads for [`COUNT_STEP`]. Returns whether the count is complete.
+    fn advance(&mut self, database: &Database, churn: &Churn) -> Result<bool, StoreError> {
+        let started = Instant::now();
+        let source = database.scan_source(Family::State)?;
+        let (mut records, mut memtable) = (source.scan(usize::MAX, bulk_read()), source.memtable());
+        records.seek(&self.next);
+        memtable.seek(&self.next);
+        let (mut live, mut largest) = (self.live, 0);
+        while let Some((key, value)) = records.item() {
+            while memtable.key().is_some_and(|unflushed| unflushed < key) {
+                memtable.next();
+            }
+            let bytes = record_bytes(key, value);
+            largest = largest.max(bytes);
+            if u64::try_from(value.len()).is_ok_and(|length| length >= MIN_STATE_BLOB) && memtable.key() != Some(key) {
+                live = live.saturating_add(bytes);
+            }
+            records.next();
+            if started.elapsed() >= COUNT_STEP {
+                break;
+            }
         }
-        database.write(batch, Durability::Derived).unwrap();
-        database.compact(Family::State, &[], &[u8::MAX; 5]).unwrap();
-        (0..CHECK_INTERVAL_BLOCKS).for_each(|_| reclaimer.tick(database).unwrap());
-    }
-
-    fn files_of_values(database: &Database) -> Vec<std::path::PathBuf> {
-        let files = std::fs::read_dir(database.dir())
-            .unwrap()
-            .map(|file| file.unwrap().path());
-        files
-            .filter(|file| file.extension().is_some_and(|kind| kind == "blob"))
-            .collect()
-    }
-
-    #[test]
-    fn values_are_copied_only_while_that_frees_room() {
-        let dir = tempfile::tempdir().unwrap();
-        let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
-        let mut reclaimer = BlobGc::default();
-        let mut write = |keys| write(&database, &mut reclaimer, keys);
-        write(0..1_000);
-        let first = files_of_values(&database).remove(0);
-        (10..18).for_each(|hundred| write(hundred * 100..hundred * 100 + 100));
-        assert!(first.exists(), "nothing was overwritten");
-
-        write(1..1_000);
-        assert!(first.exists(), "one of its values is still in use");
-        write(2_000..2_001);
-        assert!(!first.exists(), "that one was moved");
-        assert_eq!(database.get(Family::State, &[0; 4]).unwrap(), Some(vec![7; 1_000]));
-
-        let rest = files_of_values(&database);
-        write(2_001..2_002);
-        assert!(rest.iter().all(|file| file.exists()), "no garbage is left");
+        records.status().map_err(|error| read_error(Family::State, error))?;
+        churn.largest.fetch_max(largest, Ordering::Relaxed);
+        (self.live, self.took) = (live, self.took.saturating_add(started.elapsed()));
+        self.next = records.key().unwrap_or(ABOVE_ALL_KEYS).to_vec();
+        Ok(records.key().is_none())
     }
 }
+
+/// The sizes of the state's files, in bytes.
+struct StateSizes {
+    tables: u64,
+    blobs: u64,
+}
+
+impl StateSizes {
+    fn read(database: &Database) -> Result<Self, StoreError> {
+        Ok(Self {
+            tables: database.int_property(Family::State, "rocksdb.live-sst-files-size")?,
+            blobs: database.int_property(Family::State, "rocksdb.live-blob-file-size")?,
+        })
+    }
+
+    const fn is_worth_freeing(&self, garbage: u64) -> bool {
+        garbage >= MIN_GARBAGE && garbage.saturating_mul(GARBAGE_ONE_IN) >= self.tables.saturating_add(self.blobs)
+    }
+}
+
+/// The live and the garbage bytes of a blob file, as far as compactions have discovered.
+#[derive(Clone, Copy, Debug)]
+struct BlobFile {
+    live: u64,
+    garbage: u64,
+}
+
+/// The blob files of the state, oldest first. The Rust binding has them only in this property's text.
+fn blob_files(database: &Database) -> Result<Vec<BlobFile>, StoreError> {
+    let state = database.family(Family::State)?;
+    let text = database.db.property_value_cf(state, "rocksdb.sstables")?;
+    let parse = |line: &str| {
+        let field = |name| line.split_once(name)?.1.split(' ').next()?.parse::<u64>().ok();
+        let garbage = field(" garbage_blob_bytes: ")?;
+        let live = field(" total_blob_bytes: ")?.saturating_sub(garbage);
+        Some(BlobFile { live, garbage })
+    };
+    Ok(text.unwrap_or_default().lines().filter_map(parse).collect())
+}
+
+/// How many of the oldest files to empty next, by copying at most `budget` bytes.
+///
+/// The aim is the prefix that gains most, if freeing a byte is worth copying `GARBAGE_ONE_IN - 1`. A step may free
+/// nothing if the budget is small, but its copies become the newest files, so the next step gets further.
+fn files_to_empty(files: &[BlobFile], budget: u64) -> usize {
+    let (mut live, mut garbage, mut best_gain, mut best, mut affordable) = (0_u64, 0_u64, 0, 0, 0);
+    for (file, count) in files.iter().zip(1..) {
+        (live, garbage) = (live.saturating_add(file.live), garbage.saturating_add(file.garbage));
+        let gain = garbage.saturating_mul(GARBAGE_ONE_IN - 1).saturating_sub(live);
+        if gain > best_gain {
+            (best_gain, best) = (gain, count);
+        }
+        if live <= budget {
+            affordable = count;
+        }
+    }
+    best.min(affordable)
+}
+
+/// Empties some of the oldest blob files, if RocksDB knows of enough garbage.
+fn copy(database: &Database, room: u64) -> Result<(), StoreError> {
+    let sizes = StateSizes::read(database)?;
+    if !sizes.is_worth_freeing(database.int_property(Family::State, "rocksdb.live-blob-file-garbage-size")?) {
+        return Ok(());
+    }
+    let files = blob_files(database)?;
+    let oldest = files.first().map_or(0, |file| file.live);
+    check_room(sizes.tables.saturating_add(oldest), room)?;
+    let budget = room.saturating_sub(sizes.tables).min(MAX_COPY.max(sizes.tables));
+    let number = |count| f64::from(u32::try_from(count).unwrap_or(u32::MAX));
+    // RocksDB multiplies this by the number of files, and rounds down.
+    let cutoff = ((number(files_to_empty(&files, budget)) + 0.5) / number(files.len())).min(1.0);
+    let state = database.family(Family::State)?;
+    let set = |enabled, cutoff| {
+        let options = [
+            ("enable_blob_garbage_collection", enabled),
+            ("blob_garbage_collection_age_cutoff", cutoff),
+        ];
+        database.db.set_options_cf(state, &options).map_err(StoreError::from)
+    };
+    // An option can take effect even if setting it fails.
+    let cutoff = cutoff.to_string();
+    let merged = set("true", &cutoff).and_then(|()| merge(database));
+    merged.and(set("false", "0"))
+}
+
+/// Compacts all tables of the state.
+fn merge(database: &Database) -> Result<(), StoreError> {
+    let before = database.tables(Family::State)?.pop();
+    // A universal compaction takes all tables whatever the range. One without keys spares it a flush.
+    database.compact(Family::State, ABOVE_ALL_KEYS, ABOVE_ALL_KEYS)?;
+    let after = database.tables(Family::State)?;
+    if before.is_some_and(|before| after.iter().any(|table| table.name == before.name)) {
+        return Err(database.compaction_error(Family::State));
+    }
+    Ok(())
+}
+
+fn check_room(needed: u64, room: u64) -> Result<(), StoreError> {
+    super::space::check_room("freeing the space of overwritten and deleted values", needed, room)
+}
+
+fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
+    let bytes = u64::try_from(key.len().saturating_add(value.len())).unwrap_or(u64::MAX);
+    bytes.saturating_add(BLOB_HEADER)
+}
+
+fn after(now: Instant, pause: Duration) -> Instant {
+    now.checked_add(pause).unwrap_or(now)
+}
+
+#[cfg(test)]
+mod tests;

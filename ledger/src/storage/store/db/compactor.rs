@@ -8,20 +8,31 @@
 //!
 //! Every table is read in full before it is rewritten. A corrupt one is left where it is, with the tables that overlap
 //! it, and later tables are compacted around it.
+//!
+//! The same thread frees the space of [pruned] bodies and of [replaced state values](super::blob_gc).
 
 mod plan;
+mod pruned;
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use plan::{CompactionAction, CompactionStep, TableGroup, TableLayout};
+use pruned::PrunedBodies;
+use quipu_crypto::id::Height;
+use rocksdb::WriteBatch;
 
-use super::options::is_log;
+use super::blob_gc::{BlobGc, Churn};
+use super::options::{StoreOptions, is_log};
 use super::scan::ScanSource;
-use super::{Database, MAX_ITERATED_TABLES, open_files};
+use super::{Database, MAX_ITERATED_TABLES, open_files, space};
+use crate::chain::change::KeyChange;
+use crate::storage::store::Store;
 use crate::storage::store::error::StoreError;
 use crate::storage::store::schema::Family;
 
@@ -41,19 +52,79 @@ const BACKLOG_WAIT: Duration = Duration::from_secs(10);
 /// The handle of the thread. Dropping it ends all background work of the database.
 pub(crate) struct Compactor {
     database: Arc<Database>,
-    stopped: Arc<AtomicBool>,
+    shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
+/// What the store tells the thread.
+struct Shared {
+    stopped: AtomicBool,
+    /// The deletion of the bodies below this height is in a table.
+    pruned: Mutex<Height>,
+    churn: Churn,
+    /// See [`Store::set_min_free`].
+    min_free: AtomicU64,
+    deletion: Deletion,
+}
+
+/// Builds the batch that deletes the bodies in a range of heights, except those that are never pruned.
+type Deletion = fn(&Database, Range<Height>) -> Result<WriteBatch, StoreError>;
+
+impl Shared {
+    fn new(database: &Database, pruned: Height, min_free: u64, deletion: Deletion) -> Result<Self, StoreError> {
+        let churn = Churn::default();
+        if database.int_property(Family::State, "rocksdb.live-blob-file-size")? > 0 {
+            churn.set_unknown();
+        }
+        Ok(Self {
+            stopped: AtomicBool::new(false),
+            pruned: Mutex::new(pruned),
+            churn,
+            min_free: min_free.into(),
+            deletion,
+        })
+    }
+}
+
+impl Store {
+    /// Sets the free space, in bytes, below which freeing overwritten and deleted values must not take the disk. The
+    /// default is [`StoreOptions::write_buffers`].
+    pub fn set_min_free(&self, bytes: u64) {
+        self.tell_compactor(|shared| shared.min_free.store(bytes, Ordering::Relaxed));
+    }
+
+    /// Must be called with the changes of each executed block, once they are written.
+    pub(crate) fn note_changes(&self, changes: &[KeyChange<'_>]) {
+        self.tell_compactor(|shared| shared.churn.add(changes));
+    }
+
+    pub(crate) fn note_state_cleared(&self) {
+        self.tell_compactor(|shared| shared.churn.set_unknown());
+    }
+
+    pub(crate) fn note_pruned(&self, below: Height) {
+        self.tell_compactor(|shared| *shared.pruned.lock() = below);
+    }
+
+    fn tell_compactor(&self, tell: impl FnOnce(&Shared)) {
+        if let Some(compactor) = &self.0.compactor {
+            tell(&compactor.shared);
+        }
+    }
+}
+
 impl Compactor {
-    /// Starts the thread. It compacts whenever a log family has `trigger` new tables.
-    pub(crate) fn start(database: &Arc<Database>, trigger: usize) -> Result<Self, StoreError> {
-        let stopped = Arc::new(AtomicBool::new(false));
-        let worker = CompactionWorker {
-            database: Arc::clone(database),
-            stopped: Arc::clone(&stopped),
-            corrupt_tables: BTreeSet::new(),
-        };
+    /// Starts the thread. The bodies below `pruned` are deleted, but may still take space.
+    pub(crate) fn start(
+        database: &Arc<Database>,
+        options: &StoreOptions,
+        pruned: Height,
+        deletion: Deletion,
+    ) -> Result<Self, StoreError> {
+        let trigger = usize::try_from(options.merge_at).unwrap_or(1).max(1);
+        let min_free = u64::try_from(options.write_buffers).unwrap_or(u64::MAX);
+        let shared = Arc::new(Shared::new(database, pruned, min_free, deletion)?);
+        let worker = CompactionWorker::new(Arc::clone(database), Arc::clone(&shared));
         let has_backlog = worker
             .level0_counts()
             .into_iter()
@@ -70,14 +141,14 @@ impl Compactor {
         }
         Ok(Self {
             database: Arc::clone(database),
-            stopped,
+            shared,
             thread: Some(thread),
         })
     }
 
     /// Abandons the compactions in progress, RocksDB's own included, and starts no more.
     pub(crate) fn stop(&self) {
-        self.stopped.store(true, Ordering::Relaxed);
+        self.shared.stopped.store(true, Ordering::Relaxed);
         self.database.cancel_compactions();
     }
 }
@@ -95,31 +166,83 @@ impl Drop for Compactor {
 
 struct CompactionWorker {
     database: Arc<Database>,
-    stopped: Arc<AtomicBool>,
+    shared: Arc<Shared>,
     /// Names of the tables in groups that could not be read.
     corrupt_tables: BTreeSet<String>,
+    /// The level-0 tables that the last pass had to leave, which must not trigger the next one. `None` if it failed.
+    remaining: Option<[usize; 3]>,
+    pruned: PrunedBodies,
+    blob_gc: BlobGc,
+    /// When each task failed last, and its back-off.
+    failures: BTreeMap<&'static str, (Instant, Duration)>,
 }
 
 impl CompactionWorker {
-    /// Compacts until stopped. Drops `first_pass` after the first pass, to signal that any backlog has been handled.
+    fn new(database: Arc<Database>, shared: Arc<Shared>) -> Self {
+        Self {
+            database,
+            shared,
+            corrupt_tables: BTreeSet::new(),
+            remaining: Some([0; 3]),
+            pruned: PrunedBodies::default(),
+            blob_gc: BlobGc::new(Instant::now()),
+            failures: BTreeMap::new(),
+        }
+    }
+
+    /// Works until stopped. Drops `first_pass` after the first pass, to signal that any backlog has been handled.
     fn run(mut self, trigger: usize, first_pass: mpsc::Sender<()>) {
         let mut first_pass = Some(first_pass);
-        // The level-0 tables that the last pass had to leave, which must not trigger the next one.
-        let mut remaining = [0_usize; 3];
         while !self.is_stopped() {
-            let mut tables = self.level0_counts().into_iter().zip(remaining);
-            if tables.any(|(now, remaining)| now.abs_diff(remaining) >= trigger.max(1)) {
-                self.run_pass(|layout, family| layout.drain(open_files::budget()).filter(|_| is_log(family)));
-                remaining = self.level0_counts();
-                self.run_pass(|layout, _| layout.coalesce());
-            }
+            self.attempt("compactor", |worker| worker.compact_if_due(trigger));
             drop(first_pass.take());
             thread::park_timeout(POLL_INTERVAL);
+            self.attempt("free-pruned", Self::free_pruned);
+            self.attempt("free-values", Self::free_values);
+        }
+    }
+
+    /// Runs a task and reports its result, unless it is backing off after a failure. The other tasks go on meanwhile.
+    fn attempt(&mut self, task: &'static str, work: impl FnOnce(&mut Self) -> Result<(), StoreError>) {
+        let is_waiting = |(failed_at, backoff): &(Instant, Duration)| failed_at.elapsed() < *backoff;
+        if self.is_stopped() || self.failures.get(task).is_some_and(is_waiting) {
+            return;
+        }
+        let tasks = self.database.tasks.clone();
+        // Stopping cancels compactions, which is no failure.
+        let work = || work(self).or_else(|error| if self.is_stopped() { Ok(()) } else { Err(error) });
+        if let Err(backoff) = tasks.attempt(task, work) {
+            self.failures.insert(task, (Instant::now(), backoff));
         }
     }
 
     fn is_stopped(&self) -> bool {
-        self.stopped.load(Ordering::Relaxed)
+        self.shared.stopped.load(Ordering::Relaxed)
+    }
+
+    fn free_values(&mut self) -> Result<(), StoreError> {
+        let room = space::room(
+            self.database.free_space()?,
+            self.shared.min_free.load(Ordering::Relaxed),
+        );
+        (self.blob_gc).step(&self.database, &self.shared.churn, room, Instant::now())
+    }
+
+    /// Compacts if a log family has `trigger` new tables, or the last pass failed.
+    fn compact_if_due(&mut self, trigger: usize) -> Result<(), StoreError> {
+        let is_quiet = |remaining: [usize; 3]| {
+            let mut tables = self.level0_counts().into_iter().zip(remaining);
+            tables.all(|(now, remaining)| now.abs_diff(remaining) < trigger)
+        };
+        if self.remaining.is_some_and(is_quiet) {
+            return Ok(());
+        }
+        self.remaining = None;
+        let drained = self.run_pass(|layout, family| layout.drain(open_files::budget()).filter(|_| is_log(family)));
+        let remaining = self.level0_counts();
+        drained.and(self.run_pass(|layout, _| layout.coalesce()))?;
+        self.remaining = Some(remaining);
+        Ok(())
     }
 
     fn level0_counts(&self) -> [usize; 3] {
@@ -127,11 +250,13 @@ impl CompactionWorker {
         [Family::Headers, Family::Bodies, Family::Journal].map(tables)
     }
 
-    fn run_pass(&mut self, choose: impl Fn(&TableLayout<'_>, Family) -> Option<CompactionStep>) {
-        for family in APPEND_ONLY {
-            // The next pass tries again. If the disk keeps failing, the store's writers report it.
-            let _retried_later = self.compact_family(family, &choose);
-        }
+    /// Compacts every family, even if one fails.
+    fn run_pass(
+        &mut self,
+        choose: impl Fn(&TableLayout<'_>, Family) -> Option<CompactionStep>,
+    ) -> Result<(), StoreError> {
+        let results = APPEND_ONLY.map(|family| self.compact_family(family, &choose));
+        results.into_iter().collect()
     }
 
     fn compact_family(
@@ -139,17 +264,20 @@ impl CompactionWorker {
         family: Family,
         choose: impl Fn(&TableLayout<'_>, Family) -> Option<CompactionStep>,
     ) -> Result<(), StoreError> {
-        let mut previous = None;
+        let (mut previous, mut has_run) = (None, false);
         while !self.is_stopped() {
             let blob_bytes = self.database.int_property(family, "rocksdb.live-blob-file-size")?;
             let layout = TableLayout::new(self.database.tables(family)?, blob_bytes, &self.corrupt_tables);
-            // RocksDB's C API does not report a failed compaction: it shows as the same step coming up again.
-            let Some(step) = choose(&layout, family).filter(|step| previous.as_ref() != Some(step)) else {
+            let Some(step) = choose(&layout, family) else { break };
+            if previous.as_ref() == Some(&step) {
+                // A failed compaction shows only as the same step coming up again.
+                if has_run {
+                    return Err(self.database.compaction_error(family));
+                }
                 break;
-            };
-            if step.action == CompactionAction::Move || self.check(family, &step.groups)? {
-                self.compact(family, &step)?;
             }
+            let is_safe = step.action == CompactionAction::Move || self.check(family, &step.groups)?;
+            has_run = is_safe && self.compact(family, &step)?;
             previous = Some(step);
         }
         Ok(())
@@ -164,50 +292,120 @@ impl CompactionWorker {
                 1 => self.database.check_table(family, range, should_continue),
                 _ => self.database.check_tables(family, range, should_continue),
             };
-            match result {
-                Ok(()) => {}
-                Err(error) if error.is_environmental() && !error.is_device_error() => return Err(error),
-                Err(_) => {
-                    self.corrupt_tables.extend(group.names.iter().cloned());
-                    return Ok(false);
-                }
+            if !self.judge(family, group, range, result)? {
+                return Ok(false);
             }
         }
-        Ok(!self.is_stopped())
+        Ok(true)
     }
 
-    fn compact(&self, family: Family, step: &CompactionStep) -> Result<(), StoreError> {
+    /// Whether `result`, from reading a range of `group`, shows that it can be compacted. Remembers a corrupt group.
+    fn judge(
+        &mut self,
+        family: Family,
+        group: &TableGroup,
+        (first, last): (&[u8], &[u8]),
+        mut result: Result<(), StoreError>,
+    ) -> Result<bool, StoreError> {
+        if family == Family::Bodies && result.as_ref().is_err_and(is_blob_damage) {
+            let height = |key: &[u8]| key.first_chunk().copied().map(u64::from_be_bytes);
+            result = self.check_around_blobs(height(first).unwrap_or(0), height(last).unwrap_or(u64::MAX));
+        }
+        match result {
+            Ok(()) => Ok(!self.is_stopped()),
+            Err(error) if !is_damage(&error) => Err(error),
+            Err(_) => {
+                self.corrupt_tables.extend(group.names.iter().cloned());
+                Ok(false)
+            }
+        }
+    }
+
+    /// Checks the tables of an inclusive range of bodies, but not their blobs, which no compaction reads. An iterator
+    /// does read them, and ends at a damaged one without telling its key, so the range is halved around the damage.
+    fn check_around_blobs(&self, first: u64, last: u64) -> Result<(), StoreError> {
+        let range = (&first.to_be_bytes()[..], &last.to_be_bytes()[..]);
+        match self.database.check_tables(Family::Bodies, range, || !self.is_stopped()) {
+            Err(error) if !is_blob_damage(&error) => Err(error),
+            Err(_) if first < last && !self.is_stopped() => {
+                let middle = first.midpoint(last);
+                self.check_around_blobs(first, middle)?;
+                self.check_around_blobs(middle.saturating_add(1), last)
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns whether it ran the compaction.
+    fn compact(&self, family: Family, step: &CompactionStep) -> Result<bool, StoreError> {
         let (Some(first), Some(last)) = (step.groups.first(), step.groups.last()) else {
-            return Ok(());
+            return Ok(false);
         };
         let (first, last) = (first.first.as_slice(), last.last.as_slice());
-        // A newer write into the range, such as a repaired block, would draw unchecked tables into the compaction.
-        let mut memtable = self.database.scan_source(family)?.memtable();
-        memtable.seek(first);
-        if memtable.key().is_some_and(|key| key <= last) {
-            return Ok(());
-        }
-        drop(memtable);
-        if step.action != CompactionAction::Move && self.has_new_tables(family, step, (first, last))? {
-            return Ok(());
+        if self.has_unflushed(family, (first, last))?
+            || (step.action != CompactionAction::Move && self.has_new_tables(family, &step.groups, (first, last))?)
+        {
+            return Ok(false);
         }
         match step.action {
-            CompactionAction::Move | CompactionAction::Merge => self.database.compact(family, first, last),
-            CompactionAction::Coalesce => self.database.rewrite(family, first, last),
+            CompactionAction::Move | CompactionAction::Merge => self.database.compact(family, first, last)?,
+            CompactionAction::Coalesce => self.database.rewrite(family, first, last)?,
         }
+        Ok(true)
     }
 
-    /// Whether a table in the range appeared while the tables of `step` were checked.
+    /// Whether a newer write into the range, such as a repaired block, would draw unchecked tables into a compaction.
+    fn has_unflushed(&self, family: Family, (first, last): (&[u8], &[u8])) -> Result<bool, StoreError> {
+        let mut memtable = self.database.scan_source(family)?.memtable();
+        memtable.seek(first);
+        Ok(memtable.key().is_some_and(|key| key <= last))
+    }
+
+    /// Whether a table in the range appeared while the tables of `groups` were checked.
     fn has_new_tables(
         &self,
         family: Family,
-        step: &CompactionStep,
+        groups: &[TableGroup],
         (first, last): (&[u8], &[u8]),
     ) -> Result<bool, StoreError> {
-        let checked: BTreeSet<&String> = step.groups.iter().flat_map(|group| &group.names).collect();
+        let checked: BTreeSet<&String> = groups.iter().flat_map(|group| &group.names).collect();
         Ok(self.database.tables(family)?.iter().any(|table| {
             let overlaps = table.start_key.as_deref() <= Some(last) && table.end_key.as_deref() >= Some(first);
             overlaps && !checked.contains(&table.name)
         }))
+    }
+}
+
+/// Whether a read failed because of the file, and not for lack of memory, file descriptors or permission.
+fn is_damage(error: &StoreError) -> bool {
+    !error.is_environmental() || error.is_device_error()
+}
+
+/// Whether the damage is in a blob file. RocksDB tells that only in words; an error of a table names its file.
+fn is_blob_damage(error: &StoreError) -> bool {
+    let text = error.to_string().to_lowercase();
+    is_damage(error) && text.contains("blob") && !text.contains(".sst")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::store::db::OpenMode;
+
+    #[test]
+    fn a_failed_task_is_reported_and_tried_again_after_its_backoff_while_others_go_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
+        let shared = Shared::new(&database, Height::ZERO, 0, |_, _| Err(StoreError::ReadOnly)).unwrap();
+        let mut worker = CompactionWorker::new(Arc::new(database), Arc::new(shared));
+        let error = |worker: &CompactionWorker, task| worker.database.tasks.statuses()[task].error.clone();
+        worker.attempt("a", |_| Err(StoreError::ReadOnly));
+        worker.failures.get_mut("a").unwrap().1 *= 3600;
+        worker.attempt("a", |_| Ok(()));
+        worker.attempt("b", |_| Ok(()));
+        assert!(error(&worker, "a").is_some() && error(&worker, "b").is_none());
+        worker.failures.get_mut("a").unwrap().1 = Duration::ZERO;
+        worker.attempt("a", |_| Ok(()));
+        assert_eq!(error(&worker, "a"), None);
     }
 }

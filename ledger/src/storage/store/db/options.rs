@@ -21,6 +21,8 @@ const MAX_MEMTABLE: usize = 1024 * MIB;
 const MAX_OVERLAY: usize = 2 * MIB;
 /// The same for a verifier, which has no log to delay.
 pub(super) const SCRATCH_OVERLAY: usize = 64 * MIB;
+/// State values of at least this many bytes are in blob files.
+pub(super) const MIN_STATE_BLOB: u64 = 128;
 /// A size amplification limit, in percent, that is never reached. A larger one would overflow when RocksDB multiplies
 /// it by a size in bytes.
 const UNLIMITED_SIZE_AMPLIFICATION: i32 = 1_000_000;
@@ -116,10 +118,7 @@ fn family(family: Family, options: &StoreOptions, cache: &Cache) -> Options {
             enable_bloom_filters(&mut settings, &mut table);
             // Blobs are compressed one by one, which gains little on small values and takes a quarter of a flush's
             // time. Large compressible values take more space as a result, but are still compressed in the log.
-            enable_blob_files(&mut settings, 128, DBCompressionType::None, cache);
-            // While blob garbage collection is enabled, compactions relocate values out of the oldest quarter of the
-            // files.
-            settings.set_blob_gc_age_cutoff(0.25);
+            enable_blob_files(&mut settings, MIN_STATE_BLOB, DBCompressionType::None, cache);
         }
         Family::Transactions | Family::Recent => enable_bloom_filters(&mut settings, &mut table),
         Family::Bodies => enable_blob_files(&mut settings, 4 * 1024, DBCompressionType::Lz4, cache),

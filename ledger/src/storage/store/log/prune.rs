@@ -8,13 +8,16 @@
 //! - no certificate covers it; or
 //! - a snapshot that is being served needs it ([`SnapshotPin`]).
 
+use std::ops::Range;
+
 use quipu_crypto::id::{Height, TimeMs};
 use rocksdb::WriteBatch;
 
+use super::repair::block_read_error;
 use crate::chain::block::Block;
 use crate::execution::execute::replay_boundary;
-use crate::storage::store::db::Durability;
-use crate::storage::store::error::StoreError;
+use crate::storage::store::db::Database;
+use crate::storage::store::error::{BlockCorruption, StoreError};
 use crate::storage::store::schema::{Family, height_key, meta};
 use crate::storage::store::{Store, log};
 
@@ -31,6 +34,33 @@ impl Drop for SnapshotPin<'_> {
             pins.swap_remove(at);
         }
     }
+}
+
+/// The batch that deletes the bodies at `heights`, and writes those of membership blocks again.
+pub(crate) fn deletion(database: &Database, heights: Range<Height>) -> Result<WriteBatch, StoreError> {
+    let read = |family, height, damage| {
+        let record = database.get(family, &height_key(height));
+        let record = record.map_err(|error| block_read_error(height, error))?;
+        record.ok_or(StoreError::DamagedBlock { height, damage })
+    };
+    let header = |height| log::check_header(height, &read(Family::Headers, height, BlockCorruption::NoHeader)?);
+    let (bodies, mut batch) = (database.family(Family::Bodies)?, WriteBatch::default());
+    batch.delete_range_cf(bodies, height_key(heights.start), height_key(heights.end));
+    let mut at = heights.end.previous();
+    while let Some(above) = at.filter(|height| heights.contains(height)) {
+        let height = header(above)?.1.membership;
+        if heights.contains(&height) {
+            let (record, _) = header(height)?;
+            let body = read(Family::Bodies, height, BlockCorruption::NoBody)?;
+            let block = Block::from_parts(record.header, record.signature, body).map_err(|error| {
+                let damage = BlockCorruption::Block(error);
+                StoreError::DamagedBlock { height, damage }
+            })?;
+            batch.put_cf(bodies, height_key(height), block.body_bytes());
+        }
+        at = height.previous();
+    }
+    Ok(batch)
 }
 
 impl Store {
@@ -76,10 +106,11 @@ impl Store {
         Ok(below.min(needed).min(self.first_uncertified()?))
     }
 
-    /// Removes the bodies below `below`, except those that must be kept. Returns the first unpruned height.
+    /// Removes the bodies below `below`, except those that must be kept. Returns the first unpruned height. The removed
+    /// bodies are not read, so they may be corrupt. Their space is freed in the background.
     ///
     /// # Errors
-    /// If a table is corrupt or the database fails. A failed write poisons the store.
+    /// If a header or a membership block is corrupt, or the database fails. A failed write poisons the store.
     pub fn prune(&self, below: Height) -> Result<Height, StoreError> {
         let executed = self.view()?.height();
         // Make the executed height durable, so that a crash cannot require pruned blocks to be executed again.
@@ -90,29 +121,14 @@ impl Store {
             return Ok(from);
         }
         let database = &self.0.database;
-        let (first, end) = (height_key(from), height_key(below));
-        // Compacting a corrupt table would stop all writes permanently, so check first.
-        database.check_tables(Family::Bodies, (&first, &end), || true)?;
-        let (bodies, mut batch) = (database.family(Family::Bodies)?, WriteBatch::default());
-        batch.delete_range_cf(bodies, first, end);
-        let mut at = below.previous();
-        while let Some(height) = at.filter(|height| *height >= from) {
-            let membership_height = self.header(height)?.map_or(Height::ZERO, |header| header.membership);
-            if membership_height >= from {
-                let block = self
-                    .block(membership_height)?
-                    .ok_or_else(|| log::missing_header(membership_height))?;
-                batch.put_cf(bodies, height_key(membership_height), block.body_bytes());
-            }
-            at = membership_height.previous();
-        }
-        batch.put_cf(database.family(Family::Meta)?, meta::PRUNED, end);
+        let mut batch = deletion(database, from..below)?;
+        batch.put_cf(database.family(Family::Meta)?, meta::PRUNED, height_key(below));
         // Set this before deleting, so that a concurrent reader gets either the block or `NotHere`.
         self.0.missing.lock().pruned = below;
-        let written = database.write(batch, Durability::Synced);
-        written.map_err(|error| self.poison(error))?;
-        // Compact from block 0, because a shutdown may have interrupted the previous compaction.
-        database.compact(Family::Bodies, &height_key(Height::ZERO), &end)?;
+        database.write_apart(batch).map_err(|error| self.poison(error))?;
+        self.note_pruned(below);
+        // Flushing the bodies has started new WAL files. The old ones stay until the other families are flushed too.
+        self.flush()?;
         Ok(below)
     }
 

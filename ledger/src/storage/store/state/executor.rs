@@ -285,7 +285,7 @@ impl Executor {
         self.derived.finish_block(id.height)?;
         drop(write_guard);
         index.into_iter().for_each(|mut index| index.checkpoint_if_due());
-        self.store.tick_blob_gc();
+        self.store.note_changes(changes);
 
         self.progress = progress;
         self.frontier = frontier;

@@ -87,6 +87,10 @@ impl<'a> TableLayout<'a> {
         Self { groups, damaged }
     }
 
+    pub(super) fn into_groups(self) -> Vec<TableGroup> {
+        self.groups
+    }
+
     /// The next step that empties level 0, with at most `max_open` tables open.
     pub(super) fn drain(&self, max_open: usize) -> Option<CompactionStep> {
         // Checking overlapping tables takes an iterator, which opens all of level 0.

@@ -1,0 +1,98 @@
+//! What freeing disk space needs from RocksDB and the file system.
+
+use rocksdb::{FlushOptions, Range, WriteBatch, WriteOptions};
+
+use super::Database;
+use crate::storage::store::error::StoreError;
+use crate::storage::store::schema::Family;
+
+impl Database {
+    /// The bytes available to this process on the database's file system.
+    pub(crate) fn free_space(&self) -> Result<u64, StoreError> {
+        let stats = rustix::fs::statvfs(self.dir()).map_err(|error| StoreError::System {
+            what: "querying free disk space",
+            error: error.to_string(),
+        })?;
+        Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+    }
+
+    /// Writes and syncs a batch so that its bodies get a table of their own. Other writers wait meanwhile.
+    ///
+    /// A table with both a deletion of old bodies and a new block would overlap every body that is kept, and freeing
+    /// the old ones would rewrite them all.
+    pub(crate) fn write_apart(&self, batch: WriteBatch) -> Result<(), StoreError> {
+        if !self.writable {
+            return Err(StoreError::ReadOnly);
+        }
+        let _alone = self.write_gate.write();
+        self.flush_bodies()?;
+        let mut options = WriteOptions::default();
+        options.set_sync(true);
+        self.db.write_opt(batch, &options)?;
+        self.flush_bodies()
+    }
+
+    /// Bodies are in the WAL and may be ahead of the derived families, so they can be flushed alone.
+    fn flush_bodies(&self) -> Result<(), StoreError> {
+        let bodies = self.family(Family::Bodies)?;
+        Ok(self.db.flush_cf_opt(bodies, &FlushOptions::default())?)
+    }
+
+    /// The sequence number of the last write.
+    pub(super) fn last_sequence(&self) -> u64 {
+        self.db.latest_sequence_number()
+    }
+
+    /// Whether a snapshot is held that does not see all writes up to `sequence`.
+    pub(super) fn has_snapshot_before(&self, sequence: u64) -> Result<bool, StoreError> {
+        // RocksDB reports 0 if there is no snapshot.
+        let oldest = self.db_int_property("rocksdb.oldest-snapshot-sequence")?;
+        Ok((1..sequence).contains(&oldest))
+    }
+
+    /// Estimates the bytes that the keys in `from..to` take in tables.
+    pub(super) fn table_bytes(&self, family: Family, from: &[u8], to: &[u8]) -> Result<u64, StoreError> {
+        let ranges = [Range::new(from, to.max(from))];
+        let sizes = self.db.get_approximate_sizes_cf(self.family(family)?, &ranges);
+        Ok(sizes.into_iter().sum())
+    }
+
+    /// The error for a compaction that has had no effect. RocksDB's C API does not return the cause.
+    pub(super) fn compaction_error(&self, family: Family) -> StoreError {
+        let (name, log) = (family.name(), self.dir().join("LOG"));
+        StoreError::System {
+            what: "compacting the store",
+            error: format!(
+                "RocksDB did not compact {name}; check the disk, and see {}",
+                log.display()
+            ),
+        }
+    }
+}
+
+/// The bytes that a compaction may write, with a margin for other writes. Above the floor `min_free`, it must not cross
+/// it. Below it the node accepts no blocks, so the reserve may be used to get back above it.
+pub(super) fn room(free: u64, min_free: u64) -> u64 {
+    let usable = free.checked_sub(min_free).unwrap_or(free);
+    usable.saturating_sub(usable / 4)
+}
+
+pub(super) fn check_room(what: &'static str, needed: u64, room: u64) -> Result<(), StoreError> {
+    if needed <= room {
+        return Ok(());
+    }
+    let (needed, room) = (needed.div_ceil(1024 * 1024), room / (1024 * 1024));
+    let error =
+        format!("this needs {needed} MiB of disk for a moment, but only {room} MiB can be spared; free some space");
+    Err(StoreError::System { what, error })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::room;
+
+    #[test]
+    fn a_compaction_stays_above_the_floor_or_uses_part_of_the_reserve() {
+        assert_eq!([1400, 1000, 800].map(|free| room(free, 1000)), [300, 0, 600]);
+    }
+}
