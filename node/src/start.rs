@@ -8,6 +8,7 @@
 mod components;
 pub mod force_recover;
 mod identity;
+pub mod index_space;
 mod initial_status;
 pub mod load;
 pub mod reload;
@@ -355,12 +356,14 @@ async fn start_and_serve(
     )?;
     health.set_running(components.handles());
     systemd.ready(&node_identity.node.name);
-    let result = components.serve(stop).await;
-    if result.is_ok() {
-        // Derived data has no write-ahead log. Flushing it now saves re-executing blocks at the next start.
-        store.close().map_err(|error| store_error(error.to_string()))?;
+    let reason = components.serve(stop).await?;
+    // Derived data has no write-ahead log. Flushing it now saves re-executing blocks at the next start.
+    match store.close() {
+        // The node must come back by itself, and its next start recovers as after a crash.
+        Err(error) if matches!(reason, ExitReason::BeginsAgain) => tracing::error!(%error, "cannot close the store"),
+        closed => closed.map_err(from_store)?,
     }
-    result
+    Ok(reason)
 }
 
 /// Building the key index can take minutes, so this uses a thread for which a stopping runtime does not wait.
@@ -405,6 +408,22 @@ fn lock_directory(dir: &Path) -> Result<File, StartError> {
     }
 }
 
+/// Fails if the store is that of another network or incarnation.
+fn check_store_identity(prepared: &PreparedNode, store: &Store) -> Result<(), StartError> {
+    let (network, incarnation) = (prepared.genesis.network_id(), prepared.incarnation);
+    let message = if store.network() != network {
+        let found = store.network();
+        format!("it belongs to network {found}, but the genesis file is for network {network}")
+    } else if store.incarnation() != incarnation {
+        let found = store.incarnation();
+        format!("it was created by incarnation {found}, but this node is incarnation {incarnation}")
+    } else {
+        return Ok(());
+    };
+    let data = store.dir().to_owned();
+    Err(StartError::Store { data, message })
+}
+
 /// Opens the store, or creates it at the first start.
 fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError> {
     let store_error = |message: String| StartError::Store {
@@ -414,12 +433,14 @@ fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError>
     let options = prepared.config.store();
     let network = prepared.genesis.network_id();
     let (incarnation, used) = node_dir::read_incarnation(data)?;
+    quipu_ledger::snapshot::finish_install(data).map_err(|error| store_error(error.to_string()))?;
     let exists = data.join("CURRENT").try_exists();
     let exists = exists.map_err(|error| store_error(error.to_string()))?;
     if !exists && used {
         return Err(StartError::LostStore { data: data.to_owned() });
     }
     if used {
+        index_space::check_before_opening(prepared)?;
         rollback_check::check_before_opening(prepared, data)?;
     }
     let store = if used {
@@ -432,18 +453,8 @@ fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError>
         .map_err(|error| store_error(error.to_string()))?
     };
     store.set_index_memory(prepared.extra.index.memory());
-    if store.network() != network {
-        return Err(store_error(format!(
-            "it belongs to network {}, but the genesis file is for network {network}",
-            store.network()
-        )));
-    }
-    if store.incarnation() != incarnation {
-        return Err(store_error(format!(
-            "it was created by incarnation {}, but this node is incarnation {incarnation}",
-            store.incarnation()
-        )));
-    }
+    check_store_identity(prepared, &store)?;
+    index_space::check(prepared, &store)?;
     if !used {
         node_dir::mark_used(data, incarnation)?;
     }

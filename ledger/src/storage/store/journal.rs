@@ -12,6 +12,7 @@ mod index;
 mod key_tree;
 mod leaf;
 pub(crate) mod runs;
+mod space;
 
 use std::ffi::OsStr;
 use std::io;

@@ -8,6 +8,7 @@ mod crash;
 mod damage;
 mod execution;
 mod index;
+mod index_space;
 mod log;
 mod opening;
 mod reads;

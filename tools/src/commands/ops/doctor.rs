@@ -1,14 +1,17 @@
 //! `doctor`: checks a node's configuration and environment, and suggests a fix for each problem.
 //!
-//! It is safe to run on a running node. Its only write to the node's disk is a small temporary file for measuring fsync
+//! It is safe to run on a running node. Its only write to the node's disk is a small unnamed file for measuring fsync
 //! latency. A failed check skips only the checks that depend on it.
 
 mod archive;
+mod cgroup;
 mod disk;
 mod host;
 mod links;
+mod owners;
 mod peers;
 mod shards;
+mod tasks;
 
 use std::path::{Path, PathBuf};
 
@@ -149,12 +152,14 @@ impl Doctor {
             ),
         }];
         let running = is_running(&self.dir);
+        diagnoses.push(owners::run_check(&self.dir, prepared.as_ref().ok(), running));
         diagnoses.extend(host::run_checks(
             prepared.as_ref().ok(),
             &self.dir.join(start::LOCK_FILE),
         ));
         if let Ok(prepared) = &prepared {
             diagnoses.extend(archive::run_check(prepared, passphrase, running));
+            diagnoses.extend(running.then(|| tasks::run_checks(prepared)).into_iter().flatten());
             diagnoses.extend(disk::run_checks(prepared, running));
             diagnoses.extend(peers::run_checks(
                 prepared,

@@ -100,5 +100,7 @@ fn preallocated(dir: &Path) -> u64 {
     entries
         .filter_map(|entry| entry.metadata().ok())
         .map(|file| file.blocks().saturating_mul(512).saturating_sub(file.len()))
+        // Every file is rounded up to whole blocks.
+        .filter(|bytes| *bytes >= 1 << 20)
         .fold(0, u64::saturating_add)
 }

@@ -9,6 +9,7 @@ use quipu_node::backup::{RestoreError, RestoredNode, restore_with};
 use quipu_node::config::node_dir::{InitOptions, default_config, default_listen_address};
 use quipu_node::config::{ConfigError, NewConfig, NodeSettings, PUBLIC_FILE};
 use quipu_node::passphrase::PassphraseArgs;
+use quipu_node::start::{self, index_space};
 use serde_json::json;
 
 use crate::error::CliError;
@@ -78,7 +79,13 @@ impl Restore {
             progress.set(done, total);
         });
         drop(progress);
-        self.print_result(&restored.map_err(restore_error)?, &config.notes, output)
+        let (restored, mut notes) = (restored.map_err(restore_error)?, config.notes);
+        if let Ok(node) = start::prepare(&self.dir, options.passphrase.as_deref())
+            && let Err(error) = index_space::check_before_opening(&node)
+        {
+            notes.push(format!("the node will refuse to start: {error}"));
+        }
+        self.print_result(&restored, &notes, output)
     }
 
     fn config(&self, listen: SocketAddr) -> Result<NewConfig, ConfigError> {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quipu_ledger::store::{OpenError, Store};
 use quipu_node::config::DATA_DIR;
-use quipu_node::start::PreparedNode;
+use quipu_node::start::{PreparedNode, index_space};
 use rustix::fs::{statfs, statvfs};
 
 use super::Diagnosis;
@@ -25,7 +25,7 @@ const LOW_SPACE_FACTOR: u64 = 8;
 
 pub(super) fn run_checks(prepared: &PreparedNode, running: bool) -> Vec<Diagnosis> {
     let data = prepared.dir.join(DATA_DIR);
-    let mut diagnoses = vec![check_store(&data, running)];
+    let mut diagnoses = vec![check_store(prepared, &data, running)];
     match statvfs(&data) {
         Ok(stats) => {
             let free = stats.f_bavail.saturating_mul(stats.f_frsize);
@@ -34,10 +34,10 @@ pub(super) fn run_checks(prepared: &PreparedNode, running: bool) -> Vec<Diagnosi
         Err(error) => diagnoses.push(Diagnosis::failed("room", error.to_string(), "check the disk")),
     }
     diagnoses.extend(statfs(&data).ok().map(|stats| check_file_system(stats.f_type)));
-    diagnoses.push(match measure_fsync_latency(&prepared.dir) {
+    diagnoses.push(match measure_fsync_latency(&data) {
         Ok(median) => check_fsync_latency(median),
         Err(error) => {
-            let text = format!("cannot write a file in the node directory: {error}");
+            let text = format!("cannot write a file in {}: {error}", data.display());
             Diagnosis::failed(
                 "synced write",
                 text,
@@ -48,18 +48,28 @@ pub(super) fn run_checks(prepared: &PreparedNode, running: bool) -> Vec<Diagnosi
     diagnoses
 }
 
-/// Checks that the store can be opened. Skipped for a running node, which has it open.
-fn check_store(data: &Path, running: bool) -> Diagnosis {
+/// Checks that the store can be opened, and that its key index fits. Skipped for a running node, which has it open.
+fn check_store(prepared: &PreparedNode, data: &Path, running: bool) -> Diagnosis {
     const CHECK: &str = "store";
     if running {
         return Diagnosis::passed(CHECK, "in use by the running node");
     }
-    let opened = tempfile::tempdir().map(|scratch| Store::open_read_only(data, scratch.path()));
+    let scratch = tempfile::tempdir();
+    let opened = scratch
+        .as_ref()
+        .map(|scratch| Store::open_read_only(data, scratch.path()));
     match opened {
-        Ok(Ok(store)) => Diagnosis::passed(
-            CHECK,
-            format!("ends with block {}; the node is stopped", store.tip().height),
-        ),
+        Ok(Ok(store)) => {
+            let detail = format!("ends with block {}; the node is stopped", store.tip().height);
+            match index_space::check(prepared, &store).map(|bytes| bytes.div_ceil(1 << 20)) {
+                Ok(0) => Diagnosis::passed(CHECK, detail),
+                Ok(mib) => Diagnosis::passed(
+                    CHECK,
+                    format!("{detail}, and needs about {mib} MiB to build its key index"),
+                ),
+                Err(error) => Diagnosis::failed(CHECK, error.to_string(), "make room before you start the node"),
+            }
+        }
         Ok(Err(OpenError::NoStore { .. })) => {
             Diagnosis::passed(CHECK, "does not exist yet; the node creates it on its first start")
         }

@@ -11,7 +11,7 @@ use quipu_node::config::{IndexConfig, MemoryConfig};
 use quipu_node::start::PreparedNode;
 use rustix::process::{Resource, getrlimit};
 
-use super::Diagnosis;
+use super::{Diagnosis, cgroup};
 
 /// Recommended open-file limit for a node, for SST files and connections.
 const RECOMMENDED_OPEN_FILES: u64 = 65_536;
@@ -20,14 +20,21 @@ const OVERHEAD_MIB: u64 = 600;
 
 /// `lock` is the file in the node's directory that a running node holds a lock on.
 pub(super) fn run_checks(node: Option<&PreparedNode>, lock: &Path) -> Vec<Diagnosis> {
-    let running = lock_holder(lock).and_then(|process| process.limits().ok());
+    let holder = lock_holder(lock);
+    let running = holder.as_ref().and_then(|process| process.limits().ok());
     let mut diagnoses = vec![match running {
         Some(limits) => check_open_files("the running node", open_file_limit(&limits)),
         None => check_open_files("a process started from this shell", getrlimit(Resource::Nofile).maximum),
     }];
     if let Some((node, total_mib)) = node.zip(memory_mib()) {
+        let (process, whose) = match holder {
+            Some(process) => (Some(process), "the running node"),
+            None => (Process::myself().ok(), "this shell"),
+        };
+        let limit = process.as_ref().and_then(cgroup::memory_limit);
         diagnoses.push(check_memory(
             total_mib,
+            limit.map(|bytes| (bytes >> 20, whose)),
             configured_mib(&node.config.memory, &node.extra.index),
         ));
     }
@@ -90,12 +97,18 @@ fn configured_mib(memory: &MemoryConfig, index: &IndexConfig) -> u64 {
     u64::try_from(parts.into_iter().fold(0, usize::saturating_add)).unwrap_or(u64::MAX)
 }
 
-fn check_memory(total_mib: u64, configured_mib: u64) -> Diagnosis {
+/// `cgroup` is the limit of a cgroup in MiB, and whose cgroup that is.
+fn check_memory(total_mib: u64, cgroup: Option<(u64, &str)>, configured_mib: u64) -> Diagnosis {
     const CHECK: &str = "memory";
     let needed_mib = configured_mib.saturating_add(OVERHEAD_MIB);
-    let detail = format!("{total_mib} MiB; the node may use up to {needed_mib} MiB");
-    if total_mib < needed_mib {
-        let advice = "lower memory.cache_mib, memory.write_buffers_mib or index.memory_mib in node.toml, or add memory";
+    let (available_mib, source, remedy) = match cgroup.filter(|(mib, _)| *mib < total_mib) {
+        Some((mib, whose)) => (mib, format!(", the limit of the cgroup of {whose}"), "raise that limit"),
+        None => (total_mib, String::new(), "add memory"),
+    };
+    let detail = format!("{available_mib} MiB{source}; the node may use up to {needed_mib} MiB");
+    if available_mib < needed_mib {
+        let advice =
+            format!("lower memory.cache_mib, memory.write_buffers_mib or index.memory_mib in node.toml, or {remedy}");
         return Diagnosis::warning(CHECK, detail, advice);
     }
     Diagnosis::passed(CHECK, detail)
@@ -116,8 +129,10 @@ mod tests {
         assert_eq!(check_open_files("it", Some(1024)).status, Warning);
         assert_eq!(check_open_files("it", Some(RECOMMENDED_OPEN_FILES)).status, Passed);
         assert_eq!(check_open_files("it", None).status, Passed);
-        assert_eq!(check_memory(800, 256).status, Warning);
-        assert_eq!(check_memory(900, 256).status, Passed);
+        assert_eq!(check_memory(800, None, 256).status, Warning);
+        assert_eq!(check_memory(900, None, 256).status, Passed);
+        assert_eq!(check_memory(900, Some((800, "it")), 256).status, Warning);
+        assert_eq!(check_memory(800, Some((900, "it")), 256).status, Warning);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use quipu_client::protocol::{LinkTable, NodeMetrics, NodeStatus};
+use quipu_client::protocol::{LinkTable, NodeMetrics, NodeStatus, SyncPhase};
 use quipu_client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, ReadError};
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file;
@@ -144,6 +144,11 @@ fn check_local_node(probe: &NodeProbe, running: bool) -> Diagnosis {
             "free up space on its disk",
         ),
         Ok((status, ..)) if status.leader.is_none() => {
+            if let Some(sync) = status.arriving.as_ref().filter(|sync| sync.step != SyncPhase::History) {
+                let (step, done, total) = (sync.step.name(), sync.done, sync.total);
+                let text = format!("is downloading a snapshot: {step}, {done} of {total}");
+                return Diagnosis::warning(CHECK, text, "wait; if the numbers do not advance, check its log");
+            }
             let advice = "a majority of the voters must be running and able to reach each other";
             Diagnosis::failed(
                 CHECK,
