@@ -3,9 +3,10 @@
 //!
 //! Recovery is refused while a quorum is reachable. The recovery block must pass all of a verifier's rules before it is
 //! written. The block, its term and the commit height are stored in one synced write, so the node next starts as the
-//! only voter of a valid chain. Collecting the signatures is left to the command line.
+//! only voter of a valid chain. Until that write, nothing in the node's directory changes. Collecting the signatures is
+//! left to the command line.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +24,13 @@ use quipu_ledger::membership::{Membership, Node};
 use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, RecoverySummary, SignedRecovery};
 use quipu_ledger::rules::{self, BlockValidationError, ChainTip};
 use quipu_ledger::store::schema::VoteRecord;
-use quipu_ledger::store::{LogChange, Store};
+use quipu_ledger::store::{LogChange, OpenError, Store, StoreOptions};
+use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use super::{PreparedNode, StartError, identity, load, lock_directory, open_store, rollback_check};
+use super::{
+    LOCK_FILE, PreparedNode, StartError, check_store_identity, identity, load, lock_directory, rollback_check,
+};
 use crate::clock;
 use crate::config::{DATA_DIR, node_dir};
 use crate::membership::keyring::Keyring;
@@ -111,7 +115,7 @@ pub struct ProbedPeer {
     pub status: Option<Box<NodeStatus>>,
 }
 
-/// A stopped node from whose chain the network can continue. It holds the lock on the node directory.
+/// A stopped node from whose chain the network can continue. It keeps the node from starting.
 pub struct Survivor {
     /// This node's membership record.
     pub node: Node,
@@ -129,23 +133,33 @@ pub struct Survivor {
     first_corrupt: Option<Height>,
     membership_block: Block,
     key: SecretKey,
+    /// Read-only.
     store: Store,
-    watermark: WatermarkFile,
-    _lock: File,
+    store_options: StoreOptions,
+    dir: PathBuf,
+    lock: Option<File>,
+    _scratch: TempDir,
 }
 
 impl Survivor {
-    /// Opens the node's store, reads its tip and requests the status of the other nodes.
+    /// Opens the node's store read-only, reads its tip and requests the status of the other nodes.
     ///
     /// # Errors
     /// A [`RecoverError`], in particular if a quorum is still reachable.
     pub async fn find(prepared: &PreparedNode) -> Result<Self, RecoverError> {
-        let lock = lock_directory(&prepared.dir)?;
+        let lock = lock_shared(&prepared.dir)?;
         let data = prepared.dir.join(DATA_DIR);
         if !node_dir::read_incarnation(&data).map_err(StartError::from)?.1 {
             return Err(RecoverError::NoChain);
         }
-        let store = open_store(prepared, &data)?;
+        let scratch = tempfile::tempdir().map_err(|source| StartError::File {
+            path: std::env::temp_dir(),
+            source,
+        })?;
+        let store = Store::open_read_only(&data, scratch.path()).map_err(|error| open_error(data, &error))?;
+        check_store_identity(prepared, &store)?;
+        let recorded = WatermarkFile::read(&prepared.dir, prepared.incarnation).map_err(StartError::from)?;
+        rollback_check::check_sole_voter(prepared, &store, recorded)?;
         let executed = store.view().map_err(|error| store_error(&store, &error))?.height();
         let chain = load::read_chain(&store, executed).map_err(|error| store_error(&store, &error))?;
         let tip = load::last_tip(&chain.base, &chain.blocks);
@@ -160,8 +174,6 @@ impl Survivor {
         })?;
         let membership_block = store.block(tip.membership_height());
         let membership_block = membership_block.map_err(|error| store_error(&store, &error))?;
-        let (watermark, recorded) =
-            WatermarkFile::open(&prepared.dir, prepared.incarnation).map_err(StartError::from)?;
         let recorded = recorded.unwrap_or_default();
         let is_stored = recorded.accepted.height <= height && rollback_check::has_block(&store, recorded.accepted);
         let survivor = Self {
@@ -175,22 +187,24 @@ impl Survivor {
             tip,
             key,
             store,
-            watermark,
-            _lock: lock,
+            store_options: prepared.config.store(),
+            dir: prepared.dir.clone(),
+            lock,
+            _scratch: scratch,
         };
-        survivor.check_not_recovered_before(&prepared.dir)?;
+        survivor.check_not_recovered_before()?;
         survivor.check_quorum_lost()?;
         Ok(survivor)
     }
 
     /// Fails if the store predates an earlier recovery. The organisations approved losing what was lost at that time,
     /// and their approval must not be reused to discard what was written afterwards.
-    fn check_not_recovered_before(&self, dir: &Path) -> Result<(), RecoverError> {
+    fn check_not_recovered_before(&self) -> Result<(), RecoverError> {
         let recovered = |lost: &BlockId| lost.term >= self.tip.id().term.plus(RECOVERY_TERM_JUMP);
         match self.lost.filter(recovered) {
             Some(last) => Err(RecoverError::Again {
                 last,
-                watermark: dir.join(WATERMARK_FILE),
+                watermark: self.dir.join(WATERMARK_FILE),
             }),
             None => Ok(()),
         }
@@ -268,8 +282,8 @@ impl Survivor {
     pub fn force_recover(mut self, request: SignedRecovery) -> Result<RecoverySummary, RecoverError> {
         let to_error = |error: String| store_error(&self.store, &error);
         let vote = self.store.vote().map_err(|error| to_error(error.to_string()))?;
-        let starts = self.store.starts().map_err(|error| to_error(error.to_string()))?;
-        let starts = starts.max(self.watermark_starts);
+        let stored_starts = self.store.starts().map_err(|error| to_error(error.to_string()))?;
+        let starts = stored_starts.max(self.watermark_starts);
         let record = self.tip.recover(request).ok_or(RecoverError::Unknown)?;
         let body = Body {
             items: Items::Membership(Box::new(record)),
@@ -299,7 +313,19 @@ impl Survivor {
             // Cancel any amnesia recovery: the organisations have accepted the loss of this node's missing blocks.
             LogChange::Recover(None),
         ]);
-        let written = self.store.write_log(&changes.collect::<Vec<_>>(), true);
+        drop(self.lock.take());
+        let _lock = lock_directory(&self.dir)?;
+        let data = self.dir.join(DATA_DIR);
+        quipu_ledger::snapshot::finish_install(&data).map_err(|error| to_error(error.to_string()))?;
+        let store = Store::open_with(&data, &self.store_options).map_err(|error| open_error(data, &error))?;
+        if (store.tip(), store.starts()) != (self.store.tip(), Ok(stored_starts)) {
+            return Err(store_error(
+                &store,
+                &"another process has changed it meanwhile; run the command again",
+            ));
+        }
+        let (mut file, _) = WatermarkFile::open(&self.dir, store.incarnation()).map_err(StartError::from)?;
+        let written = store.write_log(&changes.collect::<Vec<_>>(), true);
         written.map_err(|error| to_error(error.to_string()))?;
         let watermark = Watermark {
             start: starts,
@@ -307,7 +333,7 @@ impl Survivor {
             accepted,
             accepted_in: term,
         };
-        let synced = self.watermark.write(&watermark).and_then(|()| self.watermark.sync());
+        let synced = file.write(&watermark).and_then(|()| file.sync());
         synced.map_err(|error| {
             to_error(format!(
                 "the recovery was applied, but the watermark file could not be written: {error}"
@@ -321,6 +347,26 @@ impl ProbedPeer {
     fn is_reachable(&self, slot: Slot) -> bool {
         self.node.slot == slot && self.status.is_some()
     }
+}
+
+/// Keeps a node from starting in `dir`, without creating a file. Returns `None` if there is no lock file to hold.
+fn lock_shared(dir: &Path) -> Result<Option<File>, StartError> {
+    let path = dir.join(LOCK_FILE);
+    let locked = File::open(&path).map_err(TryLockError::Error);
+    match locked.and_then(|file| file.try_lock_shared().map(|()| file)) {
+        Ok(file) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Err(StartError::InUse { dir: dir.to_owned() }),
+        Err(TryLockError::Error(error)) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(TryLockError::Error(source)) => Err(StartError::File { path, source }),
+    }
+}
+
+fn open_error(data: PathBuf, error: &OpenError) -> StartError {
+    if matches!(error, OpenError::NoStore { .. }) {
+        return StartError::LostStore { data };
+    }
+    let message = error.to_string();
+    StartError::Store { data, message }
 }
 
 fn store_error(store: &Store, error: &impl ToString) -> RecoverError {

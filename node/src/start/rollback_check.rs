@@ -32,30 +32,44 @@ pub(super) fn check_before_opening(prepared: &PreparedNode, data: &Path) -> Resu
     if !is_sole_voter(prepared, prepared.genesis.membership()) || !prepared.dir.join(WATERMARK_FILE).exists() {
         return Ok(());
     }
-    let (_, watermark) = WatermarkFile::open(&prepared.dir, prepared.incarnation)?;
-    let accepted = watermark.unwrap_or_default().accepted;
+    let watermark = WatermarkFile::read(&prepared.dir, prepared.incarnation)?;
     let scratch = prepared.dir.join(INSPECTION_DIR);
     let io_error = |source| StartError::File {
         path: scratch.clone(),
         source,
     };
     fs::create_dir_all(&scratch).map_err(io_error)?;
-    let store_error = |message: String| StartError::Store {
+    let store = Store::open_read_only(data, &scratch).map_err(|error| StartError::Store {
         data: data.to_owned(),
-        message,
-    };
-    let store = Store::open_read_only(data, &scratch).map_err(|error| store_error(error.to_string()))?;
-    let last = last_readable_height(&store).map_err(|error| store_error(error.to_string()))?;
-    // The watermark may be older than the tip, so the log must also be intact up to its end.
-    let is_intact = last == store.tip().height && !store.had_corrupt_tail();
-    let has_accepted = is_intact && accepted.height <= last && has_block(&store, accepted);
+        message: error.to_string(),
+    })?;
+    let checked = check_sole_voter(prepared, &store, watermark);
     drop(store);
     fs::remove_dir_all(&scratch).map_err(io_error)?;
-    if has_accepted {
+    checked
+}
+
+/// [`check_before_opening`] for a store that is already open read-only.
+pub(super) fn check_sole_voter(
+    prepared: &PreparedNode,
+    store: &Store,
+    watermark: Option<Watermark>,
+) -> Result<(), StartError> {
+    let Some(Watermark { accepted, .. }) = watermark.filter(|_| is_sole_voter(prepared, prepared.genesis.membership()))
+    else {
+        return Ok(());
+    };
+    let last = last_readable_height(store).map_err(|error| StartError::Store {
+        data: store.dir().to_owned(),
+        message: error.to_string(),
+    })?;
+    // The watermark may be older than the tip, so the log must also be intact up to its end.
+    let is_intact = last == store.tip().height && !store.had_corrupt_tail();
+    if is_intact && accepted.height <= last && has_block(store, accepted) {
         return Ok(());
     }
     let missing = accepted.height.since(last).max(1);
-    Err(lost_blocks(prepared, data, last, missing))
+    Err(lost_blocks(prepared, store.dir(), last, missing))
 }
 
 /// The height up to which all blocks above the executed height can be read.

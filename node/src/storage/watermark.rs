@@ -104,6 +104,24 @@ impl WatermarkFile {
             }
             Err(error) => return Err(io_error(error)),
         };
+        Self::load(file, path, incarnation)
+    }
+
+    /// Returns the recorded watermark, if `dir` has the file. It needs no write access.
+    pub(crate) fn read(dir: &Path, incarnation: Incarnation) -> Result<Option<Watermark>, WatermarkError> {
+        let path = dir.join(WATERMARK_FILE);
+        match File::open(&path) {
+            Ok(file) => Ok(Self::load(file, path, incarnation)?.1),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(source) => Err(WatermarkError::File { path, source }),
+        }
+    }
+
+    fn load(file: File, path: PathBuf, incarnation: Incarnation) -> Result<(Self, Option<Watermark>), WatermarkError> {
+        let io_error = |source| WatermarkError::File {
+            path: path.clone(),
+            source,
+        };
         let slots = [
             read_slot(&file, 0).map_err(io_error)?,
             read_slot(&file, 1).map_err(io_error)?,

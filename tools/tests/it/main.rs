@@ -75,6 +75,7 @@ mod sharded_data;
 mod slow_links;
 mod spark;
 mod transactions;
+mod untouched_directories;
 mod upgrades;
 mod usage;
 mod verifiers;

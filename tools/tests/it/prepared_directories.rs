@@ -25,6 +25,7 @@ fn prepared_directories_are_filled_and_leftovers_block_nothing() {
     network.ok("tx put colour red");
     let made = network.ok("backup create");
     network.down();
+    crate::untouched_directories::inspections_and_refusals_change_nothing(&network);
     fs::rename(text(&made["backup"]), network.path("backup")).unwrap();
     network.ok("export backup --out chain");
     a_volume_behind_a_symlink_is_filled_and_keeps_its_owner_and_mode(&network);
