@@ -36,6 +36,7 @@ mod clocks;
 mod cpu;
 mod cut_off;
 mod deny;
+mod disk_space;
 mod engines;
 mod environment;
 mod explorer;
