@@ -77,7 +77,8 @@ impl Churn {
 pub(super) struct BlobGc {
     phase: Phase,
     next_count: Instant,
-    next_copy: Instant,
+    /// `None` until a count has read the live values. Copying a corrupt one would stop all writes after every start.
+    next_copy: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -102,7 +103,7 @@ impl BlobGc {
         Self {
             phase: Phase::Idle,
             next_count: now,
-            next_copy: now,
+            next_copy: None,
         }
     }
 
@@ -130,6 +131,7 @@ impl BlobGc {
                     let sizes = StateSizes::read(database)?;
                     let pause = count.took.saturating_mul(COUNT_PAUSE_FACTOR);
                     self.next_count = after(now, pause.max(MIN_COUNT_PAUSE));
+                    self.next_copy.get_or_insert(now);
                     self.phase = if sizes.is_worth_freeing(sizes.blobs.saturating_sub(count.live)) {
                         Phase::Merging(database.last_sequence())
                     } else {
@@ -147,13 +149,13 @@ impl BlobGc {
                 return Ok(());
             }
         }
-        // A count in progress does not hold up copying, because it can take long.
-        if now >= self.next_copy {
+        // A later count does not hold up copying, because it can take long.
+        if self.next_copy.is_some_and(|next| now >= next) {
             let started = Instant::now();
             copy(database, room)?;
             let took = started.elapsed();
             let pause = took.saturating_mul(COPY_PAUSE_FACTOR).max(IDLE_PAUSE);
-            self.next_copy = after(now, took.saturating_add(pause));
+            self.next_copy = Some(after(now, took.saturating_add(pause)));
         }
         Ok(())
     }

@@ -121,14 +121,12 @@ fn copying_takes_only_the_room_that_there_is() {
 fn a_corrupt_state_is_reported_and_not_compacted() {
     let state = State::new(&[0..160, 160..176]);
     state.write(1..160, None);
+    // RocksDB knows of the garbage, as after a kill between merging and copying.
+    state.database.flush().unwrap();
+    merge(&state.database).unwrap();
     edit(&state.files("blob")[0], |bytes| bytes[1000] ^= 1);
-    assert!(
-        state
-            .settle(u64::MAX)
-            .unwrap_err()
-            .to_string()
-            .contains("reading state")
-    );
+    let error = state.settle(u64::MAX).unwrap_err().to_string();
+    assert!(error.contains("reading state"), "{error}");
     assert_eq!(state.database.db_int_property("rocksdb.background-errors"), Ok(0));
 }
 
