@@ -2,9 +2,11 @@
 //! corruption until the next restart.
 //!
 //! The reader never writes to the store. It sees the tables that existed when it was opened, and reopens if a
-//! compaction has removed one of them. Blocks that were not flushed by then are reported as [`OnDisk::NotYet`].
+//! compaction has removed one of them, and after [`MAX_AGE`]. Blocks that were not flushed by then are reported as
+//! [`OnDisk::NotYet`].
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quipu_crypto::hash::Hash;
@@ -25,10 +27,13 @@ const CACHE_BYTES: usize = 1024 * 1024;
 const OPEN_FILES: i32 = 32;
 /// The maximum number of times that one read reopens the database because a compaction removed a table.
 const MAX_REOPENS: usize = 4;
+/// How long the reader keeps its files open. A deleted file keeps its disk space until then.
+const MAX_AGE: Duration = Duration::from_secs(30);
 
 /// A reader of the flushed headers and bodies that bypasses the store's caches.
 pub struct UncachedReader {
-    database: Mutex<Database>,
+    /// The database, and when to open it again.
+    database: Mutex<(Database, Instant)>,
     scratch: PathBuf,
 }
 
@@ -50,7 +55,7 @@ impl Store {
     /// If the tables cannot be opened.
     pub fn tables(&self, scratch: &Path) -> Result<UncachedReader, OpenError> {
         Ok(UncachedReader {
-            database: Mutex::new(open(self.dir(), scratch)?),
+            database: Mutex::new((open(self.dir(), scratch)?, expiry())),
             scratch: scratch.to_owned(),
         })
     }
@@ -82,7 +87,14 @@ impl UncachedReader {
     }
 
     fn get(&self, family: Family, height: Height) -> Result<Option<Vec<u8>>, StoreError> {
-        let mut database = self.database.lock();
+        let (database, expires) = &mut *self.database.lock();
+        if *expires <= Instant::now() {
+            *expires = expiry();
+            // If this fails, the tables that are open can still be checked.
+            if let Ok(reopened) = open(database.dir(), &self.scratch) {
+                *database = reopened;
+            }
+        }
         for _ in 0..MAX_REOPENS {
             match database.get(family, &height_key(height)) {
                 Err(error) if error.message().is_some_and(is_missing_file) => {}
@@ -95,6 +107,11 @@ impl UncachedReader {
         }
         database.get(family, &height_key(height))
     }
+}
+
+fn expiry() -> Instant {
+    let now = Instant::now();
+    now.checked_add(MAX_AGE).unwrap_or(now)
 }
 
 fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
@@ -113,4 +130,33 @@ fn open(dir: &Path, scratch: &Path) -> Result<Database, OpenError> {
         }
     }
     opened
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::WriteBatch;
+
+    use super::*;
+
+    #[test]
+    fn the_reader_lets_go_of_the_files_of_pruned_bodies() {
+        let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let database = Database::open(dir.path(), &StoreOptions::default(), &OpenMode::Create).unwrap();
+        let (bodies, key) = (database.family(Family::Bodies).unwrap(), height_key(Height(1)));
+        let (mut put, mut delete) = (WriteBatch::default(), WriteBatch::default());
+        put.put_cf(bodies, key, [7; 5000]);
+        delete.delete_cf(bodies, key);
+        database.write_apart(put).unwrap();
+        let reader = UncachedReader {
+            database: Mutex::new((open(dir.path(), scratch.path()).unwrap(), expiry())),
+            scratch: scratch.path().to_owned(),
+        };
+        let has_body = || reader.get(Family::Bodies, Height(1)).unwrap().is_some();
+        assert!(has_body());
+
+        database.write_apart(delete).unwrap();
+        database.compact(Family::Bodies, &key, &key).unwrap();
+        reader.database.lock().1 = Instant::now();
+        assert!(!has_body());
+    }
 }
