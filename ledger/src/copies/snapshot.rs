@@ -11,7 +11,6 @@ mod certified_tip;
 mod chunk;
 mod download;
 mod header_batch;
-mod install;
 mod restore;
 mod source;
 
@@ -21,9 +20,8 @@ use std::path::PathBuf;
 pub use backfill::Backfill;
 pub use certified_tip::CertifiedTip;
 pub use chunk::Chunk;
-pub use download::{NextFetch, SnapshotDownload};
+pub use download::{NextFetch, SnapshotDownload, finish_install};
 pub use header_batch::{ChainExtension, HeaderBatchError};
-pub use install::finish_install;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
 pub use restore::RestoreOutcome;

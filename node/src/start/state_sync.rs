@@ -8,7 +8,9 @@
 //! The ledger crate verifies the downloaded data, and [`SyncPeers`] chooses the peer to download from.
 
 use std::fmt::Display;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -326,22 +328,12 @@ impl StateSyncJob {
                 continue;
             }
             if needed == NextFetch::Nothing {
-                let workers = ExecutionPool::new(self.threads)?;
-                let fetch_block = &mut |height| peers.copies_of_block(height);
-                download = match download.assemble_with(local_store, &self.store_options, workers, fetch_block)? {
-                    RestoreOutcome::Whole(download) => return Ok(Some(download)),
-                    RestoreOutcome::Deceived(download, signed, InvalidSyncData::Block { height }) => {
-                        peers.skip_for_unverifiable_upgrade(signed.signer, height);
-                        download
-                    }
-                    RestoreOutcome::Deceived(download, signed, invalid) => {
-                        peers.ban_for_invalid_data(&invalid, signed.signer);
-                        if matches!(invalid, InvalidSyncData::State(_)) {
-                            self.save_evidence(&signed, peers);
-                        }
-                        download
-                    }
+                download = match self.assemble(download, local_store, peers)? {
+                    ControlFlow::Break(whole) => return Ok(Some(whole)),
+                    ControlFlow::Continue(download) => download,
                 };
+                // The time of assembling must not count against the next peer.
+                timers.progressed_at = peers.environment().now();
                 continue;
             }
             let outcome = fetch_next(&mut download, needed, peer_key, peers);
@@ -358,6 +350,41 @@ impl StateSyncJob {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Builds the store from a complete download. If the snapshot is unusable, drops its signer and continues.
+    fn assemble<O: SyncEnvironment>(
+        &self,
+        mut download: SnapshotDownload,
+        local_store: &Store,
+        peers: &mut SyncPeers<O>,
+    ) -> Result<ControlFlow<SnapshotDownload, SnapshotDownload>, StateSyncError> {
+        download.set_min_free(self.min_free);
+        let signer = download.manifest().map(|signed| signed.signer);
+        let workers = ExecutionPool::new(self.threads)?;
+        let fetch_block = &mut |height| peers.copies_of_block(height);
+        let outcome = download.assemble_with(local_store, &self.store_options, workers, fetch_block);
+        // The journal is not verified yet, so another peer's may be smaller.
+        if let (Err(StateSyncError::File { source, .. }), Some(signer)) = (&outcome, signer)
+            && source.kind() == ErrorKind::StorageFull
+        {
+            peers.ban_for_unusable_snapshot(signer, &source.to_string());
+            return SnapshotDownload::open(&self.dir, local_store, &self.store_options).map(ControlFlow::Continue);
+        }
+        Ok(match outcome? {
+            RestoreOutcome::Whole(download) => ControlFlow::Break(download),
+            RestoreOutcome::Deceived(download, signed, InvalidSyncData::Block { height }) => {
+                peers.skip_for_unverifiable_upgrade(signed.signer, height);
+                ControlFlow::Continue(download)
+            }
+            RestoreOutcome::Deceived(download, signed, invalid) => {
+                peers.ban_for_invalid_data(&invalid, signed.signer);
+                if matches!(invalid, InvalidSyncData::State(_)) {
+                    self.save_evidence(&signed, peers);
+                }
+                ControlFlow::Continue(download)
+            }
+        })
     }
 
     /// Saves the signed manifest of an invalid snapshot as evidence, which anyone with the chain can verify.

@@ -19,6 +19,7 @@ use crate::chain::block::Block;
 use crate::chain::rules::ChainTip;
 use crate::execution::execute::replay_boundary;
 use crate::storage::atomic_file::{self, SyncMode, WriteOptions};
+use crate::storage::store::db::install;
 use crate::storage::store::{BlockCorruption, Executor, Gap, LogChange, Store, StoreError, StoreOptions};
 use crate::storage::sync::{BackfillBlock, HeaderBatch, SignedManifest};
 
@@ -68,6 +69,8 @@ pub struct SnapshotDownload {
     committed: Height,
     /// The longest time that a transaction can outlive its block under any membership of the chain, in milliseconds.
     replay_window_ms: u64,
+    /// See [`Self::set_min_free`].
+    pub(super) min_free: Option<u64>,
 }
 
 impl SnapshotDownload {
@@ -98,12 +101,20 @@ impl SnapshotDownload {
             missing: BTreeSet::new(),
             base,
             committed: committed_height(current)?,
+            min_free: None,
         };
         if let Ok(bytes) = fs::read(dir.join(STAGED_MANIFEST_FILE)) {
             download.manifest = SignedManifest::decode(&bytes).ok();
             download.find_missing_chunks();
         }
         Ok(download)
+    }
+
+    /// Sets the free space, in bytes, that must remain once [`Self::assemble`] has built the snapshot's key index. If
+    /// less would, that call discards the manifest, and fails with a [`StateSyncError::File`] of the kind
+    /// [`StorageFull`](std::io::ErrorKind::StorageFull). The download can then be opened again.
+    pub const fn set_min_free(&mut self, bytes: u64) {
+        self.min_free = Some(bytes);
     }
 
     /// The last header in the staging store.
@@ -231,7 +242,7 @@ impl SnapshotDownload {
     ///
     /// # Errors
     /// [`StateSyncError::Conflict`] if the new chain lacks a locally committed block. If a file operation fails, `data`
-    /// holds either the old store or, after [`finish_install`](super::finish_install), the new one.
+    /// holds either the old store or the new one.
     pub fn install(self, current: Store, data: &Path, _keep_files: &[&str]) -> Result<(), StateSyncError> {
         let committed = committed_height(&current)?;
         if self.store.block_id(committed)? != current.block_id(committed)? {
@@ -244,7 +255,7 @@ impl SnapshotDownload {
             dir, store, backfill, ..
         } = self;
         drop((store, backfill, current));
-        super::install::replace(&dir.join(STAGING_STORE_DIR), data)?;
+        install::replace(&dir.join(STAGING_STORE_DIR), data).map_err(file_error(data))?;
         fs::remove_dir_all(&dir).map_err(file_error(&dir))
     }
 
@@ -295,12 +306,16 @@ impl SnapshotDownload {
     /// Deletes the staging store and recreates it from the node's own store.
     pub(super) fn reset_staging_store(self, current: &Store, options: &StoreOptions) -> Result<Self, StateSyncError> {
         let Self {
-            dir, store, backfill, ..
+            dir,
+            store,
+            backfill,
+            min_free,
+            ..
         } = self;
         drop((store, backfill));
         let store_dir = dir.join(STAGING_STORE_DIR);
         fs::remove_dir_all(&store_dir).map_err(file_error(&store_dir))?;
-        Self::open(&dir, current, options)
+        Self::open(&dir, current, options).map(|download| Self { min_free, ..download })
     }
 
     pub(super) const fn store(&self) -> &Store {
@@ -335,6 +350,15 @@ impl SnapshotDownload {
         let latest_expiry = header(&self.store, height)?.time.plus(self.replay_window_ms);
         Ok(latest_expiry <= replay_boundary(header(&self.store, snapshot_height)?.time))
     }
+}
+
+/// Completes an interrupted [`SnapshotDownload::install`] in the data directory `data`, or discards it if the old store
+/// is still whole. No other process may be using that store. Opening the store also completes it, but discards nothing.
+///
+/// # Errors
+/// If a file operation fails. The call can then be repeated.
+pub fn finish_install(data: &Path) -> Result<(), StateSyncError> {
+    install::finish(data).map_err(file_error(data))
 }
 
 /// The highest block in `current` that is known to be committed.

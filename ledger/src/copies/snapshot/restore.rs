@@ -81,6 +81,11 @@ impl SnapshotDownload {
             self.forget_manifest()?;
             return Ok(RestoreOutcome::Deceived(self, signed, misbehaviour));
         };
+        if let Some(error) = self.lack_of_index_space(options)? {
+            let error = file_error(self.store().dir())(error);
+            self.reset_staging_store(current, options)?.forget_manifest()?;
+            return Err(error);
+        }
         let unimplemented = upgrades.iter().copied().find(|upgrade| upgrade.level > Level::HIGHEST);
         // Execution writes the details and the computed history of every block after the snapshot.
         self.store().set_computed_from(Height::ZERO)?;
@@ -118,6 +123,20 @@ impl SnapshotDownload {
         drop(executor);
         self.store().flush()?;
         Ok(RestoreOutcome::Whole(self))
+    }
+
+    /// Why the key index of the loaded journal does not fit above [`Self::set_min_free`], if it does not.
+    fn lack_of_index_space(&self, options: &StoreOptions) -> Result<Option<io::Error>, StoreError> {
+        let Some(floor) = self.min_free else { return Ok(None) };
+        let (needed, free) = (self.store().space_for_index(options)?, self.free_space()?);
+        Ok((needed > free.saturating_sub(floor)).then(|| {
+            let (needed, floor, free) = (needed.div_ceil(1 << 20), floor >> 20, free >> 20);
+            let text = format!(
+                "not enough space to build the key index of the snapshot: that needs about {needed} MiB, {floor} MiB \
+                 must stay free, and the disk has {free} MiB free"
+            );
+            io::Error::new(ErrorKind::StorageFull, text)
+        }))
     }
 
     /// Whether the block that `upgrade` names has that upgrade. `None` if the block cannot be had.

@@ -3,6 +3,7 @@
 mod blob_gc;
 pub(crate) mod compactor;
 pub(crate) mod cursor;
+pub(crate) mod install;
 pub(crate) mod open_files;
 pub(crate) mod options;
 pub(crate) mod overlay;
@@ -104,8 +105,18 @@ impl Database {
     pub(super) fn open(dir: &Path, settings: &StoreOptions, mode: &OpenMode<'_>) -> Result<Self, OpenError> {
         let create = matches!(mode, OpenMode::Create);
         let incoming = dir.join(INCOMING_DIR);
-        let is_installing = matches!(mode, OpenMode::Read(_)) && !has_store(dir)? && has_store(&incoming)?;
-        let dir = if is_installing { &incoming } else { dir };
+        let is_installing = !has_store(dir)? && has_store(&incoming)?;
+        let dir = match mode {
+            OpenMode::Read(_) if is_installing => &incoming,
+            OpenMode::Create | OpenMode::Write if is_installing => {
+                install::finish(dir).map_err(|error| StoreError::System {
+                    what: "completing the installation of a snapshot",
+                    error: format!("{}: {error}", dir.display()),
+                })?;
+                dir
+            }
+            _ => dir,
+        };
         if !create && !has_store(dir)? {
             return Err(OpenError::NoStore { dir: dir.to_owned() });
         }

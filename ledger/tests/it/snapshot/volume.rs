@@ -82,6 +82,16 @@ fn after_a_kill_at_any_step_there_is_a_whole_store() {
             );
         }
 
+        // A caller that does not know of the interruption gets the whole store too, and cannot replace it by an empty one.
+        if is_committed && !is_complete {
+            let (copy, genesis) = (raw::copy_of(&data), &source().filled.genesis);
+            let (network, incarnation) = (genesis.header().network, Incarnation([9; 16]));
+            if removed == 0 {
+                assert!(Store::create_with(copy.path(), network, genesis, incarnation, &small_store()).is_err());
+            }
+            assert_eq!(Store::open_with(copy.path(), &small_store()).unwrap().tip(), read);
+        }
+
         finish_install(&data).unwrap();
         assert_eq!(
             names(&data),

@@ -94,6 +94,23 @@ fn a_node_whose_peers_are_silent_retries_for_a_limited_time() {
 }
 
 #[test]
+fn a_snapshot_whose_key_index_would_cross_the_floor_is_not_installed() {
+    let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+    // The chunks fit on the simulated disk, but the index is measured against the real one.
+    let job = StateSyncJob {
+        min_free: u64::MAX / 2,
+        ..job(dir.path())
+    };
+    let own = chain.begun(&job.data, Height::ZERO);
+    let mut world = World::new(&chain.store, &job.dir, vec![honest()]);
+    world.disk = u64::MAX;
+    let kept = job.run(own, world.suppliers()).unwrap().unwrap();
+    let error = kept.tasks().statuses().remove(CATCH_UP_TASK).unwrap().error.unwrap();
+    assert!(error.contains("not enough space to build the key index"), "{error}");
+    assert_eq!(kept.tip().height, Height::ZERO);
+}
+
+#[test]
 fn the_first_status_after_state_sync_shows_the_backfill_the_evidence_and_the_free_space() {
     let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
     let node = &chain.blocks[0].membership().unwrap().nodes[0];

@@ -9,52 +9,40 @@
 //! 4. Write the new store's `CURRENT`.
 //! 5. Remove [`INCOMING_DIR`].
 //!
-//! Between steps 2 and 4, readers use the whole store in [`INCOMING_DIR`]. [`finish_install`] repeats steps 3 to 5.
+//! Between steps 2 and 4, a reader opens the whole store in [`INCOMING_DIR`], and a writer first repeats steps 3 to 5.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use super::{StateSyncError, file_error};
+use super::INCOMING_DIR;
 use crate::storage::atomic_file::{self, WriteOptions, sync_dir};
 use crate::storage::store::Store;
-use crate::storage::store::db::INCOMING_DIR;
 
 const CURRENT_FILE: &str = "CURRENT";
 
 /// Replaces the store in `data` with the one in `staging`, which must be on the same file system.
-pub(super) fn replace(staging: &Path, data: &Path) -> Result<(), StateSyncError> {
-    finish_install(data)?;
-    let commit = || {
-        sync_dir(staging)?;
-        fs::rename(staging, data.join(INCOMING_DIR))?;
-        staging.parent().into_iter().chain([data]).try_for_each(sync_dir)?;
-        fs::remove_file(data.join(CURRENT_FILE))?;
-        sync_dir(data)
-    };
-    commit().map_err(file_error(data))?;
-    finish_install(data)
+pub(crate) fn replace(staging: &Path, data: &Path) -> io::Result<()> {
+    finish(data)?;
+    sync_dir(staging)?;
+    fs::rename(staging, data.join(INCOMING_DIR))?;
+    staging.parent().into_iter().chain([data]).try_for_each(sync_dir)?;
+    fs::remove_file(data.join(CURRENT_FILE))?;
+    sync_dir(data)?;
+    finish(data)
 }
 
-/// Completes an interrupted [`SnapshotDownload::install`](super::SnapshotDownload::install) in the data directory
-/// `data`, or discards it if the old store is still whole. Call it before opening that store for writing, and while no
-/// other process uses it.
-///
-/// # Errors
-/// If a file operation fails. The call can then be repeated.
-pub fn finish_install(data: &Path) -> Result<(), StateSyncError> {
+/// Completes an interrupted replacement, or discards it if the old store is still whole.
+pub(crate) fn finish(data: &Path) -> io::Result<()> {
     let incoming = data.join(INCOMING_DIR);
-    let finish = || {
-        if !incoming.try_exists()? {
-            return Ok(());
-        }
-        if !data.join(CURRENT_FILE).try_exists()? {
-            link_store(&incoming, data)?;
-        }
-        fs::remove_dir_all(&incoming)?;
-        sync_dir(data)
-    };
-    finish().map_err(file_error(&incoming))
+    if !incoming.try_exists()? {
+        return Ok(());
+    }
+    if !data.join(CURRENT_FILE).try_exists()? {
+        link_store(&incoming, data)?;
+    }
+    fs::remove_dir_all(&incoming)?;
+    sync_dir(data)
 }
 
 /// Steps 3 and 4.
