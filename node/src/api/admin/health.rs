@@ -12,8 +12,8 @@ use crossbeam_channel::Sender;
 use quipu_client::protocol::NodeStatus;
 use quipu_ledger::governance::Level;
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
-use quipu_ledger::store::Store;
 use quipu_ledger::store::schema::RUNS_FORMAT_VERSION;
+use quipu_ledger::store::{Store, Tasks};
 use tokio::sync::{Mutex, oneshot};
 
 use crate::evidence::fork::find_saved_fork;
@@ -21,6 +21,7 @@ use crate::inbox::LoopEvent;
 use crate::membership::CurrentMembership;
 use crate::mempool::ingress::IngressGauge;
 use crate::network::{ClientCount, Peers};
+use crate::sync::lag_monitor::CATCH_UP_TASK;
 use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
 use crate::validation::signature_cache::SignatureCache;
@@ -80,6 +81,16 @@ impl FailedCheck {
     fn new(part: &'static str, reason: impl Into<String>) -> Self {
         let reason = reason.into();
         Self { part, reason }
+    }
+
+    /// Adds why the node cannot catch up, if that is known and this failure can follow from it.
+    fn with_cause(self, tasks: &Tasks) -> Self {
+        match tasks.statuses().remove(CATCH_UP_TASK).and_then(|task| task.error) {
+            Some(cause) if matches!(self.part, "membership" | "leader" | "lag") => {
+                Self::new(self.part, format!("{}; {cause}", self.reason))
+            }
+            _ => self,
+        }
     }
 }
 
@@ -190,13 +201,17 @@ impl Health {
             return Err(FailedCheck::new("start", text));
         };
         self.alive()?;
+        let result = self.check_running(running).await;
+        result.map_err(|failed| failed.with_cause(running.store.tasks()))
+    }
+
+    async fn check_running(&self, running: &NodeHandles) -> Result<(), FailedCheck> {
         let status = running.status.get();
         let membership = running.members.now();
         if !membership.nodes.iter().any(|node| node.slot == status.slot) {
-            return Err(FailedCheck::new(
-                "membership",
-                "this node is not a member of the network",
-            ));
+            let height = status.executed.height;
+            let text = format!("this node is not a member of the network as of block {height}");
+            return Err(FailedCheck::new("membership", text));
         }
         check_status(&status)?;
         let mut cached = self.0.last_lag_check.lock().await;

@@ -61,6 +61,8 @@ mod full_tier {
 
         let node = network.join("[history]\nsnapshot_blocks = 0\n");
         network.wait_for_readiness(node, 503, "history.snapshot_blocks = 0 disables snapshots");
+        // The failure itself has the cause, and not only a warning.
+        network.wait_for_readiness(node, 503, "; this node cannot catch up: it stays at block 0");
         network.processes.wait_for_log(node, "this node cannot catch up");
         network.processes.stop(node);
         let dir = network.processes.dir(node);
