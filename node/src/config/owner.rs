@@ -49,10 +49,16 @@ pub fn check(dir: &Path, marker: impl AsRef<Path>) -> Result<(), OtherOwner> {
     Err(OtherOwner { dir, path, owner, user })
 }
 
-/// [`check`] for a node's directory.
+/// [`check`] for a node's directory. The user who last opened the store for writing passes too, such as root in a
+/// container whose node was restored into another user's volume.
 ///
 /// # Errors
 /// Like [`check`].
 pub fn check_node(dir: &Path) -> Result<(), OtherOwner> {
+    // RocksDB replaces this file whenever it opens the store.
+    let current = fs::metadata(dir.join(DATA_DIR).join("CURRENT"));
+    if current.is_ok_and(|file| file.uid() == rustix::process::geteuid().as_raw()) {
+        return Ok(());
+    }
     check(dir, Path::new(DATA_DIR).join(INCARNATION_FILE))
 }

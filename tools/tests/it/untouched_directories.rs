@@ -7,6 +7,8 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
+use quipu_fixtures::fixture::raw::Raw;
+use quipu_ledger::store::schema::{Family, meta};
 use quipu_testkit::files::{copy_dir, paths};
 
 use crate::run::daemon::daemon;
@@ -65,11 +67,20 @@ pub(crate) fn inspections_and_refusals_change_nothing(network: &Network) {
     let disk = rustix::fs::statvfs(&dir).unwrap();
     if disk.f_bavail * disk.f_frsize < 1 << 40 {
         network.write("node1/LOCK", "");
-        unchanged(network, || {
+        let refuses = || {
             let store = doctor(network, "store");
             assert!(store.contains("wrong") && store.contains("key index"), "{store}");
             node(network, "run --dir node1").complains(1, "not enough space to build the key index");
-        });
+        };
+        unchanged(network, refuses);
+        // The same before the one-way migration: formats 3 and 4 precede 5 and 6.
+        let data = dir.join("data");
+        let format = u32::from_be_bytes(Raw::of(&data).get(Family::Meta, meta::FORMAT).try_into().unwrap());
+        let old = Raw::in_format_3(&data);
+        old.put(Family::Meta, meta::FORMAT, &(format - 2).to_be_bytes());
+        fs::remove_dir_all(&data).unwrap();
+        copy_dir(old.into_dir().path(), &data);
+        unchanged(network, refuses);
     }
     if rustix::process::geteuid().is_root() {
         root_does_not_write_into_the_directory_of_another_user(network);
@@ -100,4 +111,6 @@ fn root_does_not_write_into_the_directory_of_another_user(network: &Network) {
     chown(network.path("node1/data/CURRENT"), Some(0), None).unwrap();
     let owners = doctor(network, "owners");
     assert!(owners.contains("wrong") && owners.contains("CURRENT"), "{owners}");
+    // If root has run the node last, it may go on.
+    quipu_node::config::owner::check_node(&network.path("node1")).unwrap();
 }

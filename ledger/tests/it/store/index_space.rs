@@ -7,6 +7,7 @@ use quipu_ledger::store::{Executor, Store, StoreOptions};
 
 use super::{append, create, open};
 use crate::chain::Chain;
+use crate::fixture::raw::Raw;
 use crate::fixture::{by, put};
 
 /// What the estimate adds for RocksDB, if that has no write buffers.
@@ -51,6 +52,15 @@ fn check(keys: usize, key_bytes: usize) {
     assert_eq!(estimate(), 0, "after a crash, the cache is only rewritten");
     fs::remove_file(&cache).unwrap();
     let estimated = estimate() - MANIFEST_BYTES;
+    if key_bytes > 8 {
+        let old = Raw::in_format_3(dir.path()).into_dir();
+        let old = Store::open_read_only(old.path(), scratch.path()).unwrap();
+        assert_eq!(
+            old.space_for_index(&options).unwrap(),
+            estimated + MANIFEST_BYTES,
+            "format 3"
+        );
+    }
 
     let store = open(dir.path());
     drop(Executor::open(&store).unwrap());
