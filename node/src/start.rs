@@ -453,7 +453,7 @@ fn open_store(prepared: &PreparedNode, data: &Path) -> Result<Store, StartError>
         .map_err(|error| store_error(error.to_string()))?
     };
     store.set_index_memory(prepared.extra.index.memory());
-    store.set_min_free(prepared.config.min_free());
+    store.set_min_free(prepared.config.min_free(), false);
     check_store_identity(prepared, &store)?;
     index_space::check(prepared, &store)?;
     if !used {

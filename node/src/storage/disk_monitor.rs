@@ -49,7 +49,7 @@ pub fn run(store: &Store, floor: u64, events: &Sender<LoopEvent>, status: &Share
         };
         if let Some((enough, free)) = crossed {
             status.set(|node| node.disk.full = !enough);
-            store.set_min_free(threshold.compaction_floor());
+            store.set_min_free(floor, !enough);
             if enough {
                 tracing::info!(free, floor, "free disk space has recovered; accepting blocks again");
             } else {
@@ -140,6 +140,11 @@ fn can_link(store: &Store, dir: &Path) -> bool {
     fs::hard_link(store.dir().join("CURRENT"), &link).is_ok() && fs::remove_file(link).is_ok()
 }
 
+/// The free space at which a node that fell below `floor` accepts blocks again.
+pub(crate) const fn resume_level(floor: u64) -> u64 {
+    floor.saturating_add(floor / 8)
+}
+
 /// The free-space threshold, with hysteresis.
 struct FreeSpaceThreshold {
     floor: u64,
@@ -152,16 +157,10 @@ impl FreeSpaceThreshold {
         let required = if self.enough {
             self.floor
         } else {
-            self.floor.saturating_add(self.floor / 8)
+            resume_level(self.floor)
         };
         let enough = free >= required;
         (enough != std::mem::replace(&mut self.enough, enough)).then_some(enough)
-    }
-
-    /// The free space that the store must leave when it frees garbage. A node that accepts no blocks may use the
-    /// reserve until it resumes. Otherwise it would be stuck just above the floor, with no room to free any more.
-    const fn compaction_floor(&self) -> u64 {
-        if self.enough { self.floor } else { 0 }
     }
 }
 
@@ -181,19 +180,6 @@ mod tests {
         let seen = [900, 800, 799, 0, 800, 899, 900, 800, 799].map(|free| watch.update(free));
         let told = [None, None, Some(false), None, None, None, Some(true), None, Some(false)];
         assert_eq!(seen, told);
-    }
-
-    #[test]
-    fn compactions_may_use_the_reserve_until_the_node_resumes() {
-        let mut watch = FreeSpaceThreshold {
-            floor: 800,
-            enough: true,
-        };
-        let floors = [801, 799, 801, 900].map(|free| {
-            watch.update(free);
-            watch.compaction_floor()
-        });
-        assert_eq!(floors, [800, 0, 0, 800]);
     }
 
     #[test]

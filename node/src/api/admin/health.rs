@@ -230,7 +230,11 @@ impl Health {
 fn check_status(status: &NodeStatus) -> Result<(), FailedCheck> {
     if status.disk.full {
         let (free, floor) = (status.disk.free >> 20, status.disk.floor >> 20);
-        let text = format!("the store's disk has {free} MiB free, less than the minimum of {floor} MiB");
+        let resumes = crate::storage::disk_monitor::resume_level(status.disk.floor).div_ceil(1 << 20);
+        let was = if free < floor { "" } else { "and had " };
+        let text = format!(
+            "the store's disk has {free} MiB free, {was}less than the minimum of {floor} MiB; the node resumes at {resumes} MiB"
+        );
         return Err(FailedCheck::new("disk", text));
     }
     if status.leader.is_none() {

@@ -107,12 +107,12 @@ impl BlobGc {
         }
     }
 
-    /// Does the work that is due, if it needs at most `room` bytes of disk. After an error, the same work stays due.
+    /// Does the work that is due, if it needs at most `room()` bytes of disk. After an error, the same work stays due.
     pub(super) fn step(
         &mut self,
         database: &Database,
         churn: &Churn,
-        room: u64,
+        room: impl Fn() -> Result<u64, StoreError>,
         now: Instant,
     ) -> Result<(), StoreError> {
         match &mut self.phase {
@@ -141,7 +141,7 @@ impl BlobGc {
             }
             Phase::Merging(sequence) if database.has_snapshot_before(*sequence)? => {}
             Phase::Merging(_) => {
-                check_room(StateSizes::read(database)?.tables, room)?;
+                check_room(StateSizes::read(database)?.tables, room()?)?;
                 database.flush()?;
                 merge(database)?;
                 self.phase = Phase::Idle;
@@ -251,12 +251,12 @@ fn files_to_empty(files: &[BlobFile], budget: u64) -> usize {
 }
 
 /// Empties some of the oldest blob files, if RocksDB knows of enough garbage.
-fn copy(database: &Database, room: u64) -> Result<(), StoreError> {
+fn copy(database: &Database, room: impl Fn() -> Result<u64, StoreError>) -> Result<(), StoreError> {
     let sizes = StateSizes::read(database)?;
     if !sizes.is_worth_freeing(database.int_property(Family::State, "rocksdb.live-blob-file-garbage-size")?) {
         return Ok(());
     }
-    let files = blob_files(database)?;
+    let (files, room) = (blob_files(database)?, room()?);
     let oldest = files.first().map_or(0, |file| file.live);
     check_room(sizes.tables.saturating_add(oldest), room)?;
     let budget = room.saturating_sub(sizes.tables).min(MAX_COPY.max(sizes.tables));

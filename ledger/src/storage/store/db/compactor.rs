@@ -16,7 +16,7 @@ mod pruned;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -30,7 +30,8 @@ use rocksdb::WriteBatch;
 use super::blob_gc::{BlobGc, Churn};
 use super::options::{StoreOptions, is_log};
 use super::scan::ScanSource;
-use super::{Database, MAX_ITERATED_TABLES, open_files, space};
+use super::space::Floor;
+use super::{Database, MAX_ITERATED_TABLES, open_files};
 use crate::chain::change::KeyChange;
 use crate::storage::store::Store;
 use crate::storage::store::error::StoreError;
@@ -62,8 +63,7 @@ struct Shared {
     /// The deletion of the bodies below this height is in a table.
     pruned: Mutex<Height>,
     churn: Churn,
-    /// See [`Store::set_min_free`].
-    min_free: AtomicU64,
+    floor: Mutex<Floor>,
     deletion: Deletion,
 }
 
@@ -80,7 +80,10 @@ impl Shared {
             stopped: AtomicBool::new(false),
             pruned: Mutex::new(pruned),
             churn,
-            min_free: min_free.into(),
+            floor: Mutex::new(Floor {
+                bytes: min_free,
+                is_reached: false,
+            }),
             deletion,
         })
     }
@@ -89,8 +92,11 @@ impl Shared {
 impl Store {
     /// Sets the free space, in bytes, below which freeing overwritten and deleted values must not take the disk. The
     /// default is [`StoreOptions::write_buffers`].
-    pub fn set_min_free(&self, bytes: u64) {
-        self.tell_compactor(|shared| shared.min_free.store(bytes, Ordering::Relaxed));
+    ///
+    /// `is_reached` says that the caller writes no blocks for lack of space. The store may then use that reserve, or it
+    /// would have no room to free any more.
+    pub fn set_min_free(&self, bytes: u64, is_reached: bool) {
+        self.tell_compactor(|shared| *shared.floor.lock() = Floor { bytes, is_reached });
     }
 
     /// Must be called with the changes of each executed block, once they are written.
@@ -221,10 +227,8 @@ impl CompactionWorker {
     }
 
     fn free_values(&mut self) -> Result<(), StoreError> {
-        let room = space::room(
-            self.database.free_space()?,
-            self.shared.min_free.load(Ordering::Relaxed),
-        );
+        let floor = *self.shared.floor.lock();
+        let room = || self.database.room_for_values(floor);
         (self.blob_gc).step(&self.database, &self.shared.churn, room, Instant::now())
     }
 

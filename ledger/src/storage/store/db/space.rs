@@ -1,10 +1,20 @@
 //! What freeing disk space needs from RocksDB and the file system.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+
 use rocksdb::{FlushOptions, Range, WriteBatch, WriteOptions};
 
 use super::Database;
 use crate::storage::store::error::StoreError;
 use crate::storage::store::schema::Family;
+
+/// See [`Store::set_min_free`](crate::store::Store::set_min_free).
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Floor {
+    pub(super) bytes: u64,
+    pub(super) is_reached: bool,
+}
 
 impl Database {
     /// The bytes available to this process on the database's file system.
@@ -14,6 +24,22 @@ impl Database {
             error: error.to_string(),
         })?;
         Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+    }
+
+    /// The bytes that freeing replaced values may write. See [`room`].
+    pub(super) fn room_for_values(&self, floor: Floor) -> Result<u64, StoreError> {
+        let mut files = fs::read_dir(self.dir()).into_iter().flatten().flatten();
+        let is_backed_up = files.any(|file| {
+            file.path().extension().is_some_and(|extension| extension == "blob")
+                && file.metadata().is_ok_and(|file| file.nlink() > 1)
+        });
+        // A backup's hard links keep the old files, so copying only takes space for now. It must not stop the node.
+        let kept = match floor {
+            Floor { bytes, .. } if is_backed_up => bytes.saturating_mul(2),
+            Floor { is_reached: true, .. } => 0,
+            Floor { bytes, .. } => bytes,
+        };
+        Ok(room(self.free_space()?, kept))
     }
 
     /// Writes and syncs a batch so that its bodies get a table of their own. Other writers wait meanwhile.
@@ -70,10 +96,9 @@ impl Database {
     }
 }
 
-/// The bytes that a compaction may write, with a margin for other writes. Above the floor `min_free`, it must not cross
-/// it. Below it the node accepts no blocks, so the reserve may be used to get back above it.
-pub(super) fn room(free: u64, min_free: u64) -> u64 {
-    let usable = free.checked_sub(min_free).unwrap_or(free);
+/// The bytes that a compaction may write if `kept` bytes must stay free, with a margin for other writes.
+pub(super) const fn room(free: u64, kept: u64) -> u64 {
+    let usable = free.saturating_sub(kept);
     usable.saturating_sub(usable / 4)
 }
 
@@ -82,17 +107,8 @@ pub(super) fn check_room(what: &'static str, needed: u64, room: u64) -> Result<(
         return Ok(());
     }
     let (needed, room) = (needed.div_ceil(1024 * 1024), room / (1024 * 1024));
-    let error =
-        format!("this needs {needed} MiB of disk for a moment, but only {room} MiB can be spared; free some space");
+    let error = format!(
+        "this needs {needed} MiB of disk for a moment, but only {room} MiB can be spared; free some space, or move backups to another disk"
+    );
     Err(StoreError::System { what, error })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::room;
-
-    #[test]
-    fn a_compaction_stays_above_the_floor_or_uses_part_of_the_reserve() {
-        assert_eq!([1400, 1000, 800].map(|free| room(free, 1000)), [300, 0, 600]);
-    }
 }

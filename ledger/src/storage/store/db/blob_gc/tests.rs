@@ -6,6 +6,7 @@ use rocksdb::WriteBatch;
 
 use super::*;
 use crate::storage::store::StoreOptions;
+use crate::storage::store::db::space::Floor;
 use crate::storage::store::db::{Durability, OpenMode};
 
 /// Sixteen values take a MiB.
@@ -47,7 +48,7 @@ impl State {
         churn.set_unknown();
         let mut steps = 0_u32;
         while steps < 6 {
-            gc.step(&self.database, &churn, room, now)?;
+            gc.step(&self.database, &churn, || Ok(room), now)?;
             now = after(now, Duration::from_secs(3600));
             steps = steps.saturating_add(u32::from(!matches!(gc.phase, Phase::Counting(_))));
         }
@@ -108,7 +109,7 @@ fn copying_takes_only_the_room_that_there_is() {
     let files = state.files("blob");
     assert_eq!((files.len(), state.blob_mib()), (3, 15));
 
-    copy(&state.database, 5 * MIB / 2).unwrap();
+    copy(&state.database, || Ok(5 * MIB / 2)).unwrap();
     assert_eq!(
         Vec::from_iter(files.iter().map(|file| file.exists())),
         [false, true, true]
@@ -139,4 +140,26 @@ fn files_are_emptied_up_to_the_last_one_that_pays() {
     let files = [(100, 0), (10, 90), (90, 10), (100, 0)];
     assert_eq!([1000, 105, 99].map(|budget| count(&files, budget)), [2, 1, 0]);
     assert_eq!(count(&[(400, 0), (10, 90)], 1000), 0);
+}
+
+#[test]
+fn the_reserve_is_used_only_by_a_node_that_has_reached_it_and_not_while_a_backup_keeps_the_files() {
+    let state = State::new(&[0..1, 1..2]);
+    let free = state.database.free_space().unwrap();
+    let has_room = |bytes, is_reached| state.database.room_for_values(Floor { bytes, is_reached }).unwrap() > 0;
+    let cases = [
+        (free / 4, false),
+        (free / 4 * 3, false),
+        (free * 2, false),
+        (free * 2, true),
+    ];
+    assert_eq!(
+        cases.map(|(bytes, is_reached)| has_room(bytes, is_reached)),
+        [true, true, false, true]
+    );
+    std::fs::hard_link(&state.files("blob")[0], state.dir.path().join("backup")).unwrap();
+    assert_eq!(
+        cases.map(|(bytes, is_reached)| has_room(bytes, is_reached)),
+        [true, false, false, false]
+    );
 }
