@@ -27,6 +27,12 @@ pub(super) fn run_checks(prepared: &PreparedNode, running: bool) -> Vec<Diagnosi
     let data = prepared.dir.join(DATA_DIR);
     let mut diagnoses = vec![check_store(prepared, &data, running)];
     match statvfs(&data) {
+        // A file system that creates inodes on demand reports none at all.
+        Ok(stats) if stats.f_files > 0 && stats.f_favail == 0 => diagnoses.push(Diagnosis::failed(
+            "room",
+            "the file system has no inodes left".to_owned(),
+            "delete files that are not the node's from that file system",
+        )),
         Ok(stats) => {
             let free = stats.f_bavail.saturating_mul(stats.f_frsize);
             diagnoses.push(check_free_space(free >> 20, prepared.config.min_free() >> 20));
@@ -38,14 +44,19 @@ pub(super) fn run_checks(prepared: &PreparedNode, running: bool) -> Vec<Diagnosi
         Ok(median) => check_fsync_latency(median),
         Err(error) => {
             let text = format!("cannot write a file in {}: {error}", data.display());
-            Diagnosis::failed(
-                "synced write",
-                text,
-                "make the user that runs the node the owner of its directory",
-            )
+            Diagnosis::failed("synced write", text, write_advice(&error))
         }
     });
     diagnoses
+}
+
+fn write_advice(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => "free space or inodes there, or raise the quota",
+        io::ErrorKind::ReadOnlyFilesystem => "mount the file system for writing",
+        io::ErrorKind::PermissionDenied => "make the user that runs the node the owner of its directory",
+        _ => "check that the directory exists, and check the disk",
+    }
 }
 
 /// Checks that the store can be opened, and that its key index fits. Skipped for a running node, which has it open.
@@ -150,6 +161,7 @@ mod tests {
         let verdicts = [300, 1_000, 100_000].map(|free| check_free_space(free, 400).status);
         assert_eq!(verdicts, [Failed, Warning, Passed]);
         assert_eq!(check_free_space(0, 0).status, Passed, "the floor is switched off");
+        assert!(write_advice(&io::ErrorKind::StorageFull.into()).starts_with("free space"));
         assert_eq!(check_file_system(0x6969).status, Warning);
         assert_eq!(check_file_system(0xef53).status, Passed);
         assert_eq!(check_fsync_latency(Duration::from_millis(20)).status, Warning);
