@@ -69,6 +69,9 @@ pub(crate) struct WriteResult {
     /// For the put of a private value, what the chain holds: `sha256:` and a salted hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     hash: Option<String>,
+    /// For the erasure of a private value, the number of files that this request has deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted: Option<Number>,
 }
 
 /// A problem, with what is known about the transaction.
@@ -260,6 +263,7 @@ pub(crate) fn problem(error: &LinkedError) -> Problem {
             RulesError::Read(cause) => read_problem(cause, text),
             RulesError::UnknownSender(_) => Rejection::UnknownMember.into(),
             RulesError::OtherShard(..) => refused("read_on_other_shard", text),
+            RulesError::PlainValue(_) => refused("plain_value", text),
             _ => refused(Detail::UndeclaredRead.code(), text),
         },
         _ => unavailable(text),

@@ -238,6 +238,7 @@ impl From<RulesError> for CliError {
             RulesError::OtherShard(..) => {
                 Self::new(ExitKind::Rejected, "read_on_other_shard", error).detail(Some(Detail::UndeclaredRead))
             }
+            RulesError::PlainValue(_) => Self::new(ExitKind::Rejected, "plain_value", error),
             RulesError::UnknownTransaction(_) => Self::not_found(error),
             RulesError::HistoryUnavailable(_) => Self::new(ExitKind::Unavailable, "not_known_here", error),
             _ => Self::general("rules", error),

@@ -6,6 +6,7 @@
 mod cache;
 mod declare;
 mod explain;
+mod plain;
 
 use std::fmt;
 use std::time::Duration;
@@ -72,6 +73,12 @@ pub enum RulesError {
          that history or joined later; ask a node that has the whole chain or an archive"
     )]
     HistoryUnavailable(Height),
+    /// An operation puts or compares a plain value in this private namespace. Nothing was sent.
+    #[error(
+        "namespace {0} is private, and a plain value would stay in the chain for every member to read, so nothing was \
+         sent; store it with `quipu private put`, or under /v1/private of the gateway"
+    )]
+    PlainValue(Namespace),
 }
 
 impl RuleRefusal {
@@ -123,6 +130,19 @@ impl Client {
     /// # Errors
     /// [`ReadError`].
     pub async fn rules(
+        &self,
+        namespace: &Namespace,
+        at: Option<Height>,
+        timeout: Duration,
+    ) -> Result<RuleList, ReadError> {
+        let list = self.read_rules(namespace, at, timeout).await?;
+        if at.is_none() {
+            self.0.rules.note_privacy(namespace, &list);
+        }
+        Ok(list)
+    }
+
+    async fn read_rules(
         &self,
         namespace: &Namespace,
         at: Option<Height>,

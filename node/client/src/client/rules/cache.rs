@@ -15,6 +15,7 @@ use quipu_ledger::rule_list::{CompiledRules, RuleList};
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
+use super::plain::admits_only_hashes;
 use crate::client::values::Values;
 use crate::{Client, ReadError};
 
@@ -26,9 +27,11 @@ pub(super) type RulesByNamespace = BTreeMap<Namespace, Arc<CompiledRules>>;
 pub(in crate::client) struct RuleCache {
     /// The namespaces in which no rule calls `get` or `raw`.
     without_reads: RwLock<BTreeSet<Namespace>>,
+    /// The namespaces that are not private.
+    ordinary: RwLock<BTreeSet<Namespace>>,
     known: RwLock<Option<Arc<KnownRules>>>,
-    /// Held while `known` is being read, so that concurrent writes share the requests.
-    loading: tokio::sync::Mutex<()>,
+    /// Held while rules are being read, so that concurrent writes share the requests.
+    pub(super) loading: tokio::sync::Mutex<()>,
 }
 
 /// What an evaluation needs, apart from the values of its keys.
@@ -62,6 +65,21 @@ impl RuleCache {
         !self.without_reads.read().contains(namespace)
     }
 
+    pub(super) fn is_ordinary(&self, namespace: &Namespace) -> bool {
+        self.ordinary.read().contains(namespace)
+    }
+
+    /// Remembers and returns whether the rules in `list` make `namespace` private.
+    pub(super) fn note_privacy(&self, namespace: &Namespace, list: &RuleList) -> bool {
+        let is_private = admits_only_hashes(list);
+        if is_private {
+            self.ordinary.write().remove(namespace);
+        } else {
+            self.ordinary.write().insert(namespace.clone());
+        }
+        is_private
+    }
+
     fn current(&self) -> Option<Arc<KnownRules>> {
         self.known
             .read()
@@ -75,6 +93,7 @@ impl Client {
     pub fn forget_rules(&self) {
         *self.0.rules.known.write() = None;
         self.0.rules.without_reads.write().clear();
+        self.0.rules.ordinary.write().clear();
     }
 
     /// Returns the cache, once it has the rules of `namespaces`.

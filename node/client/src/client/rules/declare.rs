@@ -72,7 +72,7 @@ impl Client {
     /// a quarter of `timeout`, the sender is no member, or the operations belong to another shard.
     ///
     /// # Errors
-    /// [`RulesError`].
+    /// [`RulesError`], which includes a [plain value](Self::refuse_plain_values) for a private namespace.
     pub async fn declare_reads(
         &self,
         sender: PublicKey,
@@ -88,6 +88,7 @@ impl Client {
         let Ok(known) = self.known_rules(&namespaces, limit).await else {
             return Ok(Vec::new());
         };
+        self.refuse_plain_values(operations, timeout).await?;
         let run = Box::pin(self.find_reads(&known, &legs, timeout)).await?;
         Ok(run.map(|run| run.requires(0).collect()).unwrap_or_default())
     }
@@ -95,6 +96,9 @@ impl Client {
     /// Like [`Self::declare_reads`], for the legs of an intent on this ledger. It fails if the rules cannot be read,
     /// because a refusal uses up the intent's signatures.
     pub(crate) async fn reads_of_legs(&self, legs: &Legs<'_>, timeout: Duration) -> Result<Option<DryRun>, RulesError> {
+        for (_, operations) in legs {
+            self.refuse_plain_values(operations, timeout).await?;
+        }
         let namespaces = written_namespaces(legs);
         if !namespaces.iter().any(|namespace| self.0.rules.may_read(namespace)) {
             return Ok(None);

@@ -157,7 +157,8 @@ impl Writer {
         let ((transaction, status), is_new) = match draft.content {
             Content::Unsigned(operations) => (self.sign_and_submit(operations, draft.lookups).await?, true),
             Content::Signed(signed, is_new) => {
-                let status = self.client.submit_until_final(&signed, is_new, self.timeout).await?;
+                let timeout = self.screen(&signed.body().operations, self.timeout).await?;
+                let status = self.client.submit_until_final(&signed, is_new, timeout).await?;
                 ((signed, status), is_new)
             }
         };

@@ -8,11 +8,13 @@ use quipu_crypto::random;
 use quipu_crypto::signer::{KeySigner, SignerError, SignerErrorKind};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::transaction::{SignedTransaction, SigningError, TRANSACTION_VERSION, TransactionBody};
+use tokio::time::Instant;
 
 use crate::client::expiry::LIFETIME_MS;
 use crate::client::{record_in, wall_time};
 use crate::protocol::{Rejection, TransactionStatus};
-use crate::{SendError, SignedWrite, WriteError, Writer};
+use crate::rules::RulesError;
+use crate::{ReadError, SendError, SignedWrite, WriteError, Writer};
 
 /// How often a writer that trusts the nodes corrects an expiry. The chain's time can be ahead, and the network's limit
 /// can be lower: each needs one correction. If the limit is met first, it is met again after the correction of the time.
@@ -33,7 +35,8 @@ pub(crate) async fn run_signer<T: Send + 'static>(
 
 impl Writer {
     /// Signs exactly these operations, without any request. It blocks if the signer does. Call
-    /// [`Self::refresh_expiry`] first, unless the network cannot be reached.
+    /// [`Self::refresh_expiry`] and [`Client::refuse_plain_values`](crate::Client::refuse_plain_values) first, unless the
+    /// network cannot be reached.
     ///
     /// # Errors
     /// [`SendError::Invalid`], or [`SendError::Unsent`] if the signer fails.
@@ -81,6 +84,13 @@ impl Writer {
         signed
     }
 
+    /// Refuses a plain value for a private namespace, and returns what remains of `timeout`.
+    pub(super) async fn screen(&self, operations: &[Operation], timeout: Duration) -> Result<Duration, RulesError> {
+        let started = Instant::now();
+        self.client.refuse_plain_values(operations, timeout).await?;
+        Ok(timeout.saturating_sub(started.elapsed()))
+    }
+
     /// Signs a transaction, records it in the journal, and submits it. `lookups` is the time that its draft has taken.
     ///
     /// No proof shows that a node which rejects a transaction has not passed it on. So only a writer that can verify
@@ -91,10 +101,16 @@ impl Writer {
         lookups: Option<Duration>,
     ) -> Result<(SignedTransaction, TransactionStatus), SendError> {
         let timeout = self.timeout.saturating_sub(lookups.unwrap_or_default());
+        // While no node responds, the journal still gets the transaction, so that the caller can send it later.
+        let timeout: Result<_, ReadError> = match self.screen(&operations, timeout).await {
+            Err(RulesError::Read(error)) => Err(error),
+            screened => Ok(screened?),
+        };
         let (mut start, mut expires_at, mut corrections) = (None, None, 0..EXPIRY_CORRECTIONS);
         loop {
             let signed = self.sign_in_turn(|| self.body(operations, expires_at)).await?;
             record_in(self.journal.as_ref(), SignedWrite::Transaction(signed.clone())).await?;
+            let timeout = timeout.clone().map_err(WriteError::Request)?;
             let error = match self.client.submit_until_final(&signed, true, timeout).await {
                 Ok(status) => return Ok((signed, status)),
                 Err(error) => error,
@@ -104,6 +120,11 @@ impl Writer {
                 // A lifetime that the caller has chosen is the caller's to correct.
                 SendError::Rejected(_, Rejection::ExpiryTooFar { latest, .. }) if self.lifetime.is_none() => {
                     TimeMs(start.get_or_insert_with(wall_time).0.midpoint(latest.0))
+                }
+                // The namespace may not exist yet, and may be private once it does.
+                SendError::Rejected(_, Rejection::NotPermitted { .. }) => {
+                    self.client.forget_rules();
+                    return Err(error);
                 }
                 _ => return Err(error),
             });

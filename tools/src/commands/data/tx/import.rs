@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::linked::Shards;
+use quipu_client::private;
 use quipu_client::protocol::Consistency;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::key::PublicKey;
@@ -118,6 +119,9 @@ impl Import {
                 Err(failure) => (policy.map_err(CliError::from).and(Err(failure)), None),
             };
             let policy = policy.and_then(|policy| rules.clone().map(|_| policy).map_err(CliError::from));
+            if rules.as_ref() == Ok(&private::rules(&self.namespace)) {
+                self.refuse_plain_values(&session, &input, timeout).await?;
+            }
             let rules_read = rules.is_ok_and(|list| list.compile().is_ok_and(|rules| rules.reads_other_keys()));
             if shards.is_some() {
                 report.check_sharded_sizes(&input)?;
@@ -171,18 +175,34 @@ impl Import {
             };
             Ok((summary, result, certification))
         })?;
+        self.wait.note_unverified(output);
         output.done(
             &report::add_to(&report, certification.add_to(summary.json())),
             certification.text(summary.text()),
             summary.text(),
         )?;
-        self.wait.note_unverified(output);
         result.map_err(|failure| match certification {
             Certifications::Shards(_) if self.save.is_none() => self.add_resume_hint(add_repeat_hint(failure)),
             _ => self.add_resume_hint(failure),
         })?;
         certification.check()?;
         summary.check()
+    }
+
+    /// Fails at the first record with a plain value, before any record is signed.
+    async fn refuse_plain_values(
+        &self,
+        session: &Session,
+        input: &RecordInput,
+        timeout: Duration,
+    ) -> Result<(), CliError> {
+        for entry in self.entries(input)? {
+            let entry = entry?;
+            let (line, operations) = (entry.line, entry.into_operations(&self.namespace));
+            let checked = session.client.refuse_plain_values(&operations, timeout).await;
+            checked.map_err(|error| CliError::from(error).context(format_args!("line {line}")))?;
+        }
+        Ok(())
     }
 
     /// Adds claims for `owner` to the records, if the namespace has owners.
