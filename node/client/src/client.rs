@@ -46,6 +46,8 @@ pub mod rules;
 mod seed_node;
 mod settle;
 mod submit;
+#[cfg(feature = "private")]
+mod tenure;
 mod throttle;
 mod values;
 mod verified;
@@ -230,6 +232,8 @@ struct ClientInner {
     has_warned: AtomicBool,
     failure_checks: tokio::sync::Semaphore,
     rules: rules::RuleCache,
+    #[cfg(feature = "private")]
+    memberships: tenure::MembershipCache,
     reads: values::ReadQueue,
 }
 
@@ -360,6 +364,8 @@ impl Client {
             has_warned: AtomicBool::new(false),
             failure_checks: tokio::sync::Semaphore::new(verified::MAX_FAILURE_CHECKS),
             rules: rules::RuleCache::default(),
+            #[cfg(feature = "private")]
+            memberships: tenure::MembershipCache::default(),
             reads: values::ReadQueue::default(),
         })))
     }

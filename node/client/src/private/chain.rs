@@ -25,15 +25,18 @@ use crate::{ProofError, ReadError, ReadOptions, Writer};
 /// How long a read waits for a proof of the latest state before it also asks for one of a fixed height.
 const FIXED_HEIGHT_DELAY: Duration = Duration::from_millis(50);
 
-/// Reads the membership, and checks it against a certificate if the network has them. A node that could misstate the
+/// Reads the membership and its height, and checks it against a certificate if the network has them. A node that could misstate the
 /// caller's organisation could have a value encrypted for the readers of another organisation's key.
-async fn verified_membership(Writer { client, timeout, .. }: &Writer) -> Result<Membership> {
+async fn verified_membership(Writer { client, timeout, .. }: &Writer) -> Result<(Membership, Height)> {
     // A membership change has two blocks, and each can come between the two requests.
     for _ in 0..3 {
         let block = client.reader(*timeout).membership_block().await?;
         match client.certification(block.id().height, *timeout).await {
             Ok(certified) if certified.in_force != block.id() => {}
-            Ok(_) | Err(ProofError::Unsupported) => return Ok(block.membership().ok_or(ReadError::Mismatch)?.clone()),
+            Ok(_) | Err(ProofError::Unsupported) => {
+                let membership = block.membership().ok_or(ReadError::Mismatch)?;
+                return Ok((membership.clone(), block.id().height));
+            }
             Err(error) => return Err(error.into()),
         }
     }
@@ -47,6 +50,7 @@ pub struct PrivateNamespace {
     pub(super) namespace: Namespace,
     pub(super) member: Member,
     pub(super) membership: Arc<Membership>,
+    membership_height: Height,
 }
 
 impl PrivateNamespace {
@@ -55,14 +59,15 @@ impl PrivateNamespace {
     /// # Errors
     /// [`PrivateError::NotAMember`], or if the membership cannot be read.
     pub async fn open(writer: Writer, namespace: Namespace) -> Result<Self> {
-        let membership = Arc::new(Box::pin(verified_membership(&writer)).await?);
+        let (membership, membership_height) = Box::pin(verified_membership(&writer)).await?;
         let member = membership.member(&writer.key.public()).cloned();
         let member = member.ok_or(PrivateError::NotAMember)?;
         Ok(Self {
             writer,
             namespace,
             member,
-            membership,
+            membership: Arc::new(membership),
+            membership_height,
         })
     }
 
@@ -138,12 +143,24 @@ impl PrivateNamespace {
 
     pub(super) async fn reader(&self, name: &str) -> Result<(String, Recipient)> {
         if self.is_in_network(name)
-            && let Some(record) = self.record(READER_PREFIX, name).await?
-            && let Some(recipient) = Recipient::parse(&record)
+            && let (_, Some(recipient)) = self.reader_record(name).await?
         {
             return Ok((name.to_owned(), recipient));
         }
         Err(PrivateError::NoRecipient(name.to_owned()))
+    }
+
+    /// The record of an organisation's recipient, and the recipient if it is valid. It is not if the organisation has
+    /// been removed since it was published, because the name then has a new holder.
+    pub(super) async fn reader_record(&self, name: &str) -> Result<(Option<Vec<u8>>, Option<Recipient>)> {
+        let (Writer { client, timeout, .. }, key) = (&self.writer, [READER_PREFIX, name].concat());
+        let Some(entry) = self.entry(&self.namespace, key.as_bytes(), None).await? else {
+            return Ok((None, None));
+        };
+        let heights = (entry.version.height, self.membership_height);
+        let has_stayed = Box::pin(client.has_stayed(name, heights, *timeout)).await?;
+        let recipient = Recipient::parse(&entry.value).filter(|_| has_stayed);
+        Ok((Some(entry.value), recipient))
     }
 
     pub(super) fn qualify(&self, key: &str) -> Result<QualifiedKey> {
