@@ -14,6 +14,7 @@ mod goal;
 mod inherit;
 mod names;
 mod node_levels;
+mod private;
 mod shared;
 pub(crate) mod summary;
 mod validation;
@@ -42,6 +43,7 @@ pub(crate) use self::diff::{diff_memberships, printable, writers_text};
 pub(crate) use self::goal::{Goal, has_keys, require_policy_name};
 pub(crate) use self::inherit::Inheritance;
 pub(crate) use self::names::{ReuseArgs, check_names};
+pub(crate) use self::private::PrivateImpact;
 pub(crate) use self::shared::{EditContext, SharedChangeArgs};
 pub(crate) use self::summary::{DescribeRequest, RequestSummary, request_file_header};
 pub(crate) use self::validation::{administered_by, key_holder, refuse_system_namespace, require_unused_key};
@@ -194,6 +196,8 @@ impl ChangeArgs {
                 "none of its administrators' keys was given",
             ));
         }
+        let private = PrivateImpact::read(&session.client, &bundle, &before.membership, timeout).await?;
+        output.warn_all(private.warnings(&bundle, &before.membership));
         for (organisation, key) in approvers.organisations(&before.membership)? {
             for bundle in first.iter_mut().chain([&mut bundle]) {
                 bundle.announce(&before.membership, key, output);
@@ -205,7 +209,7 @@ impl ChangeArgs {
             let summary = RequestSummary::of(&bundle, &before.membership);
             if let Some(mut file) = self.sign.clone() {
                 file.as_mut_os_string().push(suffix);
-                write_request(&file, before.clone(), bundle)?;
+                write_request(&file, before.clone(), bundle, &private)?;
                 let json = json!({"file": file});
                 let text = format!("written to {}; nothing was sent", file.display());
                 return Ok(Report { summary, json, text });
@@ -248,11 +252,16 @@ fn unapproved_change(
     Ok(SignedRequest { request, approvals })
 }
 
-fn write_request(file: &Path, before: FetchedMembership, bundle: RequestBundle) -> Result<(), CliError> {
+fn write_request(
+    file: &Path,
+    before: FetchedMembership,
+    bundle: RequestBundle,
+    private: &PrivateImpact,
+) -> Result<(), CliError> {
     let mismatch = "the node sent a membership block that does not match the request";
     let request =
         RequestFile::new_bundle(before.block, bundle).ok_or_else(|| CliError::general("protocol", mismatch))?;
-    Ok(request.create_bundle(file, &request_file_header(&request))?)
+    Ok(request.create_bundle(file, &[request_file_header(&request), private.comments()].concat())?)
 }
 
 /// Sends the requests that were made for the membership `before`. Returns the height from which the last one is in

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::reconfigure::{
-    ApprovalArgs, Approvers, DescribeRequest, Report, RequestSummary, ReuseArgs, check_names, printable,
+    ApprovalArgs, Approvers, DescribeRequest, PrivateImpact, Report, RequestSummary, ReuseArgs, check_names, printable,
     refuse_system_namespace,
 };
 use crate::commands::governance::{agreement, reconfigure};
@@ -33,7 +33,7 @@ pub(crate) enum RequestCommand {
     /// Show what a request changes and who has approved it.
     ///
     /// Also prints its expiry, the number of approvals needed, and warnings about its consequences. Works offline.
-    /// With --network, it also looks in the chain for reused names that the file does not list.
+    /// With --network, it also looks in the chain for reused names and private namespaces that the file does not list.
     Show(Show),
     /// Add an administrator's approval to a request.
     ///
@@ -81,7 +81,9 @@ impl RequestCommand {
             }
             Self::Show(show) => {
                 let mut request = RequestFile::read_bundle(&show.file)?;
-                look_up_reused_names(&mut request, || Session::open(global, &show.identity));
+                review(&mut request, &show.file, output, || {
+                    Session::open(global, &show.identity)
+                });
                 print_request(&request, output)
             }
             Self::Sign(sign) if is_recovery(&sign.file) => sign.sign_recovery(global, output),
@@ -95,22 +97,37 @@ fn is_recovery(file: &Path) -> bool {
     RequestFile::<SignedRecovery>::is_at(file)
 }
 
-/// Adds the reused names that the chain shows but the file does not list, if a network was given and responds.
-fn look_up_reused_names(request: &mut RequestFile<RequestBundle>, open: impl FnOnce() -> Result<Session, CliError>) {
-    let Some(change) = &request.signed.change else { return };
-    let (before, after) = (request.membership(), &change.request.membership);
-    if (&before.members, &before.organisations) == (&after.members, &after.organisations) {
-        return;
+/// Adds the reused names that the chain shows but `file` does not list, if a network was given and responds. Then warns
+/// of the effects on private values.
+fn review(
+    request: &mut RequestFile<RequestBundle>,
+    file: &Path,
+    output: Output,
+    open: impl FnOnce() -> Result<Session, CliError>,
+) -> PrivateImpact {
+    let (before, block) = (request.membership().clone(), request.before().clone());
+    let (bundle, mut private) = (&mut request.signed, PrivateImpact::default());
+    let after = bundle.change.as_ref().map(|change| change.request.membership.clone());
+    let after =
+        after.filter(|after| (&before.members, &before.organisations) != (&after.members, &after.organisations));
+    if (after.is_some() || PrivateImpact::is_possible(bundle, &before))
+        && let Ok(session) = open()
+    {
+        let (client, timeout) = (&session.client, session.timeout.unwrap_or(LOOKUP_TIMEOUT));
+        let looked_up = session.run(async {
+            if let Some(after) = &after {
+                let reused = check_names(client, &FetchedMembership::from_block(block)?, after, timeout).await?;
+                bundle.reused_names.extend(reused);
+                bundle.reused_names.sort_unstable();
+                bundle.reused_names.dedup();
+            }
+            PrivateImpact::read(client, bundle, &before, timeout).await
+        });
+        private = looked_up.unwrap_or_default();
     }
-    let found = open().and_then(|session| {
-        let before = FetchedMembership::from_block(request.before().clone())?;
-        let timeout = session.timeout.unwrap_or(LOOKUP_TIMEOUT);
-        session.run(check_names(&session.client, &before, after, timeout))
-    });
-    let listed = &mut request.signed.reused_names;
-    listed.extend(found.unwrap_or_default());
-    listed.sort_unstable();
-    listed.dedup();
+    let private = private.with_file(file);
+    output.warn_all(private.warnings(bundle, &before));
+    private
 }
 
 impl Sign {
@@ -118,14 +135,22 @@ impl Sign {
         let mut request = RequestFile::read_bundle(&self.file)?;
         let approvers = Approvers(self.approving.keys(global)?);
         let before = request.membership().clone();
-        for (organisation, key) in approvers.organisations(&before)? {
+        let (organisations, listed) = (approvers.organisations(&before)?, request.signed.reused_names.clone());
+        let mut private = PrivateImpact::default();
+        if let Some(key) = approvers.0.first() {
+            private = review(&mut request, &self.file, output, || {
+                Session::with_key(global, key.clone())
+            });
+        }
+        // The file keeps its own list, because earlier approvers have not seen the other names.
+        let reused = std::mem::replace(&mut request.signed.reused_names, listed);
+        for (organisation, key) in organisations {
             request.signed.announce(&before, key, output);
             request.signed.approve_with(organisation, key)?;
         }
-        request.replace_bundle(&self.file, &reconfigure::request_file_header(&request))?;
-        if let Some(key) = approvers.0.first() {
-            look_up_reused_names(&mut request, || Session::with_key(global, key.clone()));
-        }
+        let header = [reconfigure::request_file_header(&request), private.comments()].concat();
+        request.replace_bundle(&self.file, &header)?;
+        request.signed.reused_names = reused;
         print_request(&request, output)
     }
 
@@ -183,6 +208,10 @@ impl Send {
                 self.reuse.check(&unlisted)?;
                 bundle.reused_names.extend(unlisted);
             }
+            // A namespace may have become private since the file was written.
+            let private = PrivateImpact::read(&session.client, &bundle, &before.membership, LOOKUP_TIMEOUT).await;
+            let private = private.unwrap_or_default().with_file(&self.file);
+            output.warn_all(private.warnings(&bundle, &before.membership));
             let mut warnings = Vec::new();
             // The change may revoke the session's key, so the shards are read first.
             if let Some(change) = &bundle.change

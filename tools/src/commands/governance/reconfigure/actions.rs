@@ -2,6 +2,7 @@
 //!
 //! They are approved and sent in order, or written to request files for other administrators.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,14 +10,15 @@ use clap::Args;
 use quipu_client::change_request::RequestBundle;
 use quipu_client::linked::Ledger;
 use quipu_ledger::governance::{GovernanceAction, GovernanceRequest};
+use quipu_ledger::membership::Membership;
 use serde_json::{Value, json};
 
 use super::bundle::submit_bundle;
 use super::goal::unapproved;
 use super::summary::RequestSummary;
 use super::{
-    DescribeRequest as _, Goal, Inheritance, administrator_keys, await_stable_membership, unapproved_change,
-    write_request,
+    DescribeRequest as _, Goal, Inheritance, PrivateImpact, administrator_keys, await_stable_membership,
+    unapproved_change, write_request,
 };
 use crate::args::GlobalArgs;
 use crate::error::CliError;
@@ -59,11 +61,12 @@ pub(crate) struct Requested {
     pub(crate) lines: Vec<String>,
 }
 
-/// A request that is ready to be sent.
+/// A request for one ledger.
 struct Prepared {
     ledger: Ledger,
     before: FetchedMembership,
     bundle: RequestBundle,
+    private: PrivateImpact,
 }
 
 impl ActionArgs {
@@ -107,9 +110,27 @@ impl ActionArgs {
         for (ledger, actions) in plan {
             prepared.extend(self.prepare(ledger, actions, &keys, global, output).await?);
         }
+        let warnings = (prepared.iter()).flat_map(|it| it.private.warnings(&it.bundle, &it.before.membership));
+        output.warn_all(BTreeSet::from_iter(warnings));
+        for Prepared { before, bundle, .. } in &mut prepared {
+            for (organisation, key) in approvers(&before.membership, &keys) {
+                bundle.announce(&before.membership, key, output);
+                bundle.approve_with(organisation, key)?;
+            }
+        }
         let (mut requested, is_single) = (Requested::default(), prepared.len() == 1);
-        for (Prepared { ledger, before, bundle }, number) in prepared.into_iter().zip(1_u32..) {
-            let (name, summary) = (&ledger.name, RequestSummary::of(&bundle, &before.membership));
+        for (
+            Prepared {
+                ledger,
+                before,
+                bundle,
+                private,
+            },
+            number,
+        ) in prepared.into_iter().zip(1_u32..)
+        {
+            let (name, mut summary) = (&ledger.name, RequestSummary::of(&bundle, &before.membership));
+            summary.warnings.extend(private.warnings(&bundle, &before.membership));
             let (mut file, mut height) = (None, None);
             if let Some(path) = &self.sign {
                 let path = if is_single {
@@ -117,7 +138,7 @@ impl ActionArgs {
                 } else {
                     numbered_file(path, number, name)?
                 };
-                write_request(&path, before, bundle)?;
+                write_request(&path, before, bundle, &private)?;
                 file = Some(path);
             } else {
                 let session = Session::of_ledger(&ledger, global);
@@ -150,7 +171,7 @@ impl ActionArgs {
         self.inheritance.as_deref().filter(|it| it.network == ledger.network())
     }
 
-    /// One approved request for each action. The first also has the upgrade that they need.
+    /// One unapproved request for each action. The first also has the upgrade that they need.
     async fn prepare(
         &self,
         ledger: Ledger,
@@ -163,12 +184,8 @@ impl ActionArgs {
         let before = await_stable_membership(&ledger.client, ledger.timeout).await?;
         let governance = read_governance(&ledger.client, &before, ledger.timeout).await?;
         let expires_at = chain_time::expiry(chain_time::if_ahead(&session, output).await, self.expires_in);
-        let organisations = before.membership.organisations.iter();
-        let approvers = organisations
-            .filter_map(|listed| Some((&listed.name, keys.iter().find(|key| key.public() == listed.key)?)));
-        let approvers = Vec::from_iter(approvers);
         // A request file can be signed later, by administrators whose keys are elsewhere.
-        if approvers.is_empty() && !self.is_offline() {
+        if approvers(&before.membership, keys).is_empty() && !self.is_offline() {
             let text = format!("ledger '{}' needs the approval of its administrators", ledger.name);
             return Err(
                 CliError::usage(text).hint("pass their key files with --administrator, or write requests with --sign")
@@ -200,16 +217,27 @@ impl ActionArgs {
             bundle.change = Some(unapproved_change(&before, membership, expires_at)?);
             bundles.push(bundle);
         }
-        let approve = |mut bundle: RequestBundle| {
-            for (organisation, key) in &approvers {
-                bundle.announce(&before.membership, key, output);
-                bundle.approve_with(organisation, *key)?;
-            }
+        let mut prepared = Vec::new();
+        for bundle in bundles {
+            let private = PrivateImpact::read(&ledger.client, &bundle, &before.membership, ledger.timeout).await?;
             let (ledger, before) = (ledger.clone(), before.clone());
-            Ok(Prepared { ledger, before, bundle })
-        };
-        bundles.into_iter().map(approve).collect()
+            prepared.push(Prepared {
+                ledger,
+                before,
+                bundle,
+                private,
+            });
+        }
+        Ok(prepared)
     }
+}
+
+/// The organisations whose administrator's key is among `keys`, each with that key.
+fn approvers<'a>(membership: &'a Membership, keys: &'a [SharedKey]) -> Vec<(&'a String, &'a SharedKey)> {
+    let organisations = membership.organisations.iter();
+    organisations
+        .filter_map(|listed| Some((&listed.name, keys.iter().find(|key| key.public() == listed.key)?)))
+        .collect()
 }
 
 /// The path of a request in `dir`, which is created if it is missing.
