@@ -8,8 +8,8 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use quipu_crypto::random::{self, RandomError};
-use quipu_ledger::atomic_file::{self, SyncMode, WriteOptions};
+use quipu_crypto::random::RandomError;
+use quipu_ledger::atomic_file;
 
 use crate::limits::MAX_FILE_BYTES;
 
@@ -62,7 +62,7 @@ pub enum FileError {
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The operating system's random number generator failed to provide a name for the temporary file.
+    /// The operating system's random number generator failed.
     #[error(transparent)]
     Random(#[from] RandomError),
 }
@@ -107,37 +107,27 @@ pub fn read(path: &Path) -> Result<String, FileError> {
 /// Atomically creates the file `path` with `text` and fsyncs it.
 ///
 /// # Errors
-/// Returns the `Exists`, `Io` or `Random` variant of [`FileError`].
+/// Returns the `Exists` or `Io` variant of [`FileError`].
 pub fn create(path: &Path, text: &str) -> Result<(), FileError> {
-    write(path, text, true)
+    atomic_file::create(path, text.as_bytes(), 0o666).map_err(|source| write_error(path, source))
 }
 
 /// Atomically creates or overwrites the file `path` with `text` and fsyncs it. Use it only if the user asked to modify
-/// that file.
+/// that file. It keeps its owner and mode, and a symbolic link is followed.
 ///
 /// # Errors
-/// Returns the `Io` or `Random` variant of [`FileError`].
+/// Returns the `Io` variant of [`FileError`].
 pub fn replace(path: &Path, text: &str) -> Result<(), FileError> {
-    write(path, text, false)
+    atomic_file::replace(path, text.as_bytes()).map_err(|source| write_error(path, source))
 }
 
-fn write(path: &Path, text: &str, create_new: bool) -> Result<(), FileError> {
-    // The directory is the user's, so the temporary file gets a random name that no other file has.
-    let dir = path.parent().unwrap_or(path);
-    let temporary = dir.join(format!(".quipu-{}.tmp", hex::encode(random::bytes::<8>()?)));
-    let options = WriteOptions {
-        create_new,
-        temporary: Some(&temporary),
-        durability: SyncMode::Contents,
-    };
-    let written = atomic_file::write(path, text.as_bytes(), options);
-    let synced = written.and_then(|()| atomic_file::sync_dir_if_possible(dir));
-    synced.map_err(|source| match source.kind() {
+fn write_error(path: &Path, source: io::Error) -> FileError {
+    match source.kind() {
         io::ErrorKind::AlreadyExists => FileError::Exists { path: path.to_owned() },
         _ => FileError::Io {
             path: path.to_owned(),
             action: "write",
             source,
         },
-    })
+    }
 }

@@ -2,14 +2,17 @@
 //!
 //! The contents go to a temporary file in the target's directory, which is fsynced and renamed to the target. Then the
 //! directory is fsynced. A crash can leave the temporary file behind, so code that lists the directory must ignore it.
+//! [`write()`] is for a program's own directories; [`create`] and [`replace`] are for paths that the user chooses.
 
 mod streamed;
+mod user_file;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
 
 pub use self::streamed::{AtomicFile, CreateError};
+pub use self::user_file::{create, replace};
 
 /// What survives a power cut after [`write()`] has returned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

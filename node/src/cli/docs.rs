@@ -53,7 +53,7 @@ fn write_pages(command: &clap::Command, dir: &Path) -> anyhow::Result<()> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     let path = dir.join(format!("{name}.1"));
     let text = render_page(command)?;
-    let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&path, text));
+    let written = std::fs::create_dir_all(dir).and_then(|()| quipu_ledger::atomic_file::replace(&path, &text));
     written.with_context(|| format!("cannot write {}", path.display()))?;
     let mut commands = command.get_subcommands().filter(|command| command.get_name() != "help");
     commands.try_for_each(|command| write_pages(command, dir))

@@ -2,8 +2,7 @@
 //!
 //! The list of nodes comes from the membership, not from the subdirectories that exist; see [`super::roster`].
 
-use std::fs::{self, File, OpenOptions};
-use std::io::Write as _;
+use std::fs::{File, OpenOptions};
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,7 +11,6 @@ use quipu_crypto::id::Slot;
 use quipu_crypto::key_file::{self, KeyFileError};
 use quipu_genesis::Genesis;
 use quipu_node::config::{CONFIG_FILE, ConfigFile, KEY_FILE, owner};
-use tempfile::NamedTempFile;
 
 use super::companion::Companion;
 use super::peers;
@@ -145,18 +143,11 @@ impl DevnetNode {
         DaemonFiles::new(&self.name, &self.dir, "node")
     }
 
-    /// Replaces `node.toml` atomically. It keeps its permissions, because it may hold tokens.
+    /// Replaces `node.toml` atomically. It keeps its owner and mode, because it may hold tokens.
     pub(super) fn replace_config(&self, text: &str) -> Result<(), CliError> {
         let path = self.dir.join(CONFIG_FILE);
-        let replace = || {
-            let mut file = NamedTempFile::new_in(&self.dir)?;
-            file.write_all(text.as_bytes())?;
-            file.as_file().set_permissions(fs::metadata(&path)?.permissions())?;
-            file.as_file().sync_all()?;
-            file.persist(&path)?;
-            File::open(&self.dir)?.sync_all()
-        };
-        replace().map_err(|error| CliError::file(&path, "write", &error))
+        quipu_ledger::atomic_file::replace(&path, text.as_bytes())
+            .map_err(|error| CliError::file(&path, "write", &error))
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {
