@@ -44,8 +44,15 @@ fn main() -> ExitCode {
         Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
+    // The gateway has a log of its own.
+    if !matches!(cli.command, cli::Command::Gateway(_)) {
+        output.warn_of_logs();
+    }
     match cli.command.run(&cli.global, &output) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(()) => {
+            output.flush_warnings();
+            ExitCode::SUCCESS
+        }
         Err(failure) => output.report_error(&failure),
     }
 }

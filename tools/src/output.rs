@@ -14,6 +14,7 @@ pub(crate) mod progress;
 pub(crate) mod rules;
 pub(crate) mod table;
 pub(crate) mod tolerance;
+mod warnings;
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
@@ -22,7 +23,10 @@ use std::process::ExitCode;
 use clap::ValueEnum;
 use quipu_records::InputDiagnostics;
 use serde_json::{Value, json};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::prelude::*;
 
+use self::warnings::WARNINGS;
 use crate::error::{CliError, ExitKind};
 
 /// Output format.
@@ -57,7 +61,7 @@ impl Output {
         self.format == OutputFormat::Json
     }
 
-    /// Writes the notes and warnings about an input, like [`Self::note`].
+    /// Writes the notes and warnings about an input.
     pub(crate) fn findings(self, findings: &InputDiagnostics) {
         for note in findings.notes() {
             self.note(format_args!("note: {note}"));
@@ -70,15 +74,16 @@ impl Output {
         !self.is_json() && io::stderr().is_terminal()
     }
 
-    /// Writes the result: `json` on one line, or `text`. A closed pipe is ignored, so that the exit code still reports
-    /// the subcommand's result.
+    /// Writes the result: `json` on one line with the warnings so far, or `text`. A closed pipe is ignored, so that the
+    /// exit code still reports the subcommand's result.
     pub(crate) fn data(self, json: &Value, text: impl Display) -> Result<(), CliError> {
         if self.is_step {
             self.note(text);
             return Ok(());
         }
         let written = if self.is_json() {
-            self.line(json)
+            let json = WARNINGS.lock().add_to(json);
+            self.line(&json).inspect(|()| WARNINGS.lock().mark_printed(&json))
         } else {
             self.line(text)
         };
@@ -113,7 +118,7 @@ impl Output {
             .map_err(|error| stdout_error(&error))
     }
 
-    /// Writes a note to standard error. Does nothing in JSON mode.
+    /// Writes progress or a hint to standard error. Does nothing in JSON mode, so it is not for warnings.
     pub(crate) fn note(self, note: impl Display) {
         if !self.is_json() {
             // A failure to write a note must not stop the command.
@@ -121,9 +126,42 @@ impl Output {
         }
     }
 
-    /// Writes a note that starts with `warning:`.
+    /// Reports a warning. Call it before [`Self::data`], so that in JSON the warning is a part of the result.
     pub(crate) fn warn(self, warning: impl Display) {
-        self.note(format_args!("warning: {warning}"));
+        if !self.is_json() {
+            return self.note(format_args!("warning: {warning}"));
+        }
+        let warning = warning.to_string();
+        WARNINGS.lock().hold(warning);
+        if WARNINGS.lock().at_once {
+            self.flush_warnings();
+        }
+    }
+
+    /// Makes a command that runs until it is stopped write each warning immediately.
+    pub(crate) fn warn_at_once(self) {
+        WARNINGS.lock().at_once = true;
+        self.flush_warnings();
+    }
+
+    /// Writes the warnings that no result has carried to standard error, as an object of their own.
+    pub(crate) fn flush_warnings(self) {
+        let held = std::mem::take(&mut WARNINGS.lock().held);
+        if !held.is_empty() {
+            let _ = writeln!(io::stderr().lock(), "{}", json!({"warnings": held}));
+        }
+    }
+
+    /// Reports as warnings what the libraries of Quipu log at the levels `warn` and `error`.
+    pub(crate) fn warn_of_logs(self) {
+        let lines = tracing_subscriber::fmt::layer().with_writer(move || LogAsWarning(self));
+        let lines = lines
+            .without_time()
+            .with_level(false)
+            .with_target(false)
+            .with_ansi(false);
+        let filter = Targets::new().with_target("quipu", LevelFilter::WARN);
+        tracing_subscriber::registry().with(filter).with(lines).init();
     }
 
     pub(crate) fn warn_all(self, warnings: impl IntoIterator<Item: Display>) {
@@ -137,11 +175,14 @@ impl Output {
 
     /// Prints the error to standard error and returns its exit code.
     pub(crate) fn report_error(self, failure: &CliError) -> ExitCode {
-        if failure.exit != ExitKind::Quiet {
+        if failure.exit == ExitKind::Quiet {
+            self.flush_warnings();
+        } else {
+            let object = WARNINGS.lock().add_to(&error_object(failure)).into_owned();
             let mut err = io::stderr().lock();
             // If this write fails, the exit code still reports the error.
             let _ = if self.is_json() {
-                writeln!(err, "{}", error_object(failure))
+                writeln!(err, "{object}")
             } else if failure.hint.is_empty() {
                 writeln!(err, "error: {}", failure.message)
             } else {
@@ -149,6 +190,20 @@ impl Output {
             };
         }
         ExitCode::from(exit_code(failure.exit))
+    }
+}
+
+/// Receives each log line in one write.
+struct LogAsWarning(Output);
+
+impl Write for LogAsWarning {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.warn(String::from_utf8_lossy(line).trim());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -101,11 +101,12 @@ pub(super) fn resolve(global: &mut GlobalArgs, mut matches: &ArgMatches, output:
             *global = other;
         }
     }
-    if scope == Scope::Settings && !output.is_json() {
+    if scope == Scope::Settings {
         let session = Session::open(global, &identity)?;
-        let shards = session.run(ShardSet::read(&session, &[], global.read_timeout()))?;
-        for text in shards.iter().flat_map(agreement::warnings) {
-            output.warn(text);
+        match session.run(ShardSet::read(&session, &[], global.read_timeout())) {
+            Ok(shards) => output.warn_all(shards.iter().flat_map(agreement::warnings)),
+            Err(error) if output.is_json() => output.warn(format_args!("shards not compared: {}", error.message)),
+            Err(error) => return Err(error),
         }
     }
     Ok(())

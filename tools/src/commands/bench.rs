@@ -49,8 +49,8 @@ use shipments::Shipments;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
-use crate::output::Output;
 use crate::output::format::{read_namespace, with_fields};
+use crate::output::{Output, atomic_file};
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::write::long_lifetime;
 use crate::session::keys::refuse_agent;
@@ -291,7 +291,7 @@ impl Bench {
             Ok((measured, before, after))
         })?;
         if measured.ran_out_of_steps {
-            output.note("the run ended early because all prepared operations were sent");
+            output.warn("the run ended early because all prepared operations were sent");
         }
         let transactions = measured.stats.executed();
         let puts = self.puts_in(transactions);
@@ -349,7 +349,7 @@ impl Bench {
 
     fn write_html(&self, report: &Value, output: Output) -> Result<(), CliError> {
         let Some(path) = &self.html else { return Ok(()) };
-        std::fs::write(path, html::render_page(report)).map_err(|error| CliError::file(path, "write", &error))?;
+        atomic_file::write(path, html::render_page(report).as_bytes())?;
         output.note(format_args!("wrote the HTML report to {}", path.display()));
         Ok(())
     }

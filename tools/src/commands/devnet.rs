@@ -273,7 +273,7 @@ fn down(devnet: &Devnet, output: Output) -> Result<(), CliError> {
         if process.wait_for_exit(STOP_WAIT) {
             continue;
         }
-        output.note(format_args!(
+        output.warn(format_args!(
             "{} has not stopped after {STOP_WAIT:?}; killing it",
             node.name
         ));

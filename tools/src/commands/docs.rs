@@ -6,7 +6,7 @@ use clap::Args;
 use clap_complete::Shell;
 
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::{Output, atomic_file};
 
 /// Print a shell completion script.
 #[derive(Args, Debug)]
@@ -60,7 +60,7 @@ fn write_all(command: &clap::Command, dir: &Path) -> Result<(), CliError> {
     let name = command.get_display_name().unwrap_or_else(|| command.get_name());
     let path = dir.join(format!("{name}.1"));
     std::fs::create_dir_all(dir).map_err(|error| CliError::file(dir, "create", &error))?;
-    std::fs::write(&path, render_page(command)?).map_err(|error| CliError::file(&path, "write", &error))?;
+    atomic_file::write(&path, &render_page(command)?)?;
     let mut subcommands = command
         .get_subcommands()
         .filter(|subcommand| subcommand.get_name() != "help");

@@ -1,9 +1,22 @@
-//! The command line's errors for an output file that cannot be created.
+//! Atomic writes of output files, with the command line's errors.
+
+use std::path::Path;
 
 pub(crate) use quipu_ledger::atomic_file::AtomicFile;
-use quipu_ledger::atomic_file::CreateError;
+use quipu_ledger::atomic_file::{CreateError, replace};
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
 use crate::error::CliError;
+
+/// Creates or replaces an output file; see [`replace`]. Refuses a write-protected one, which a rename would not.
+pub(crate) fn write(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
+    let written = match access(path, Access::WRITE_OK) {
+        Err(Errno::ACCESS) => Err(Errno::ACCESS.into()),
+        _ => replace(path, bytes),
+    };
+    written.map_err(|error| CliError::file(path, "write", &error))
+}
 
 impl From<CreateError> for CliError {
     fn from(error: CreateError) -> Self {
@@ -22,7 +35,6 @@ impl From<CreateError> for CliError {
 mod tests {
     use std::fs::{self, File};
     use std::io::{self, Write as _};
-    use std::path::Path;
 
     use super::*;
 

@@ -47,10 +47,10 @@ impl LockHolder {
         }
     }
 
-    /// Notes that what a read has found is in doubt. `subject` is, for example, "the key".
-    pub(crate) fn note(self, output: Output, subject: &str) {
+    /// Warns that what a read has found is in doubt. `subject` is, for example, "the key".
+    pub(crate) fn warn(self, output: Output, subject: &str) {
         if let Some(id) = self.0 {
-            output.note(format_args!(
+            output.warn(format_args!(
                 "{subject} is in doubt: intent {id} has locked it, and may change it; `quipu relay --once` finishes \
                  the intent"
             ));

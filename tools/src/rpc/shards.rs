@@ -51,17 +51,14 @@ pub(crate) fn run_with_ledgers<T>(
     })
 }
 
-/// Notes that `what` covers only the session's ledger, if that is a shard.
-pub(crate) async fn note_one_shard(session: &Session, global: &GlobalArgs, output: Output, what: &str) {
+/// Warns that `what` covers only the session's ledger, if that is a shard.
+pub(crate) async fn warn_of_one_shard(session: &Session, global: &GlobalArgs, output: Output, what: &str) {
     let ledger = session.ledger(global, Duration::from_secs(2));
-    if !output.is_json()
-        && Rings::read(&ledger, ledger.timeout)
-            .await
-            .is_ok_and(|rings| rings.networks().len() > 1)
-    {
+    let rings = Rings::read(&ledger, ledger.timeout).await;
+    if rings.is_ok_and(|rings| rings.networks().len() > 1) {
         let name = &ledger.name;
-        output.note(format_args!(
-            "note: {what} covers only shard '{name}'; `quipu shard list` shows the others"
+        output.warn(format_args!(
+            "{what} covers only shard '{name}'; `quipu shard list` shows the others"
         ));
     }
 }

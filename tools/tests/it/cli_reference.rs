@@ -19,6 +19,23 @@ network, pass a member's key with `--key`, and approve membership changes with `
 Data goes to standard output, and everything else to standard error. With `--output json`, a command prints JSON, and an
 error is an object with a stable `code`. Exit codes are stable too; the wording of messages is not.
 
+In JSON, warnings are strings in a top-level list `warnings`. Progress and hints are left out.
+
+| The command | The list is in |
+| --- | --- |
+| prints an object as its result | that object |
+| fails first | the object on standard error, next to `error` |
+| prints an array, a stream or raw bytes, or warns after its result | an object on standard error, when the command ends |
+| runs until it is stopped | a line on standard error for each warning, at once; an error is the last line |
+
+So `quipu --output json ... 2>&1 | jq -r '.warnings?[]?'` shows all warnings of a command that prints JSON. The gateway
+has a [log](gateway.md) instead. `quipu-node` has no JSON output, and warns on standard error.
+
+A failed or killed command leaves the file that it was replacing whole. The new file keeps the owner, mode and ACL, and
+a symbolic link is followed. Pipes and `/dev/stdout` are written directly. A file is overwritten in place if it is a
+mount point, if you cannot write to its directory, or if that is the only way to keep its owner. A failed write is then
+undone, but a killed one is not.
+
 | exit code | meaning |
 | --- | --- |
 | 0 | success |

@@ -53,6 +53,7 @@ mod membership;
 mod mirror;
 mod network;
 mod operator;
+mod output_files;
 mod packages;
 mod parquet;
 mod policies;

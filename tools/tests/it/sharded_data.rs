@@ -355,7 +355,13 @@ async fn a_locked_key_is_in_doubt_and_a_write_waits_for_it() {
 
     let read = net.ok(&format!("get {far}"));
     assert_eq!([&read["value"], &read["in_doubt"]], [far, &id]);
+    assert_has(&read["warnings"][0].to_string(), "the key is in doubt");
     assert_eq!(net.run(&format!("get {absent}")).expect(4).json()["in_doubt"], id);
+    // Without a result, the warning joins the error, and standard error stays one object.
+    let failed = net.run(&format!("get {absent} --raw")).expect(4).err;
+    let failed: Value = serde_json::from_str(&failed).unwrap();
+    assert_eq!(failed["error"]["code"], "not_found");
+    assert_eq!(failed["warnings"], read["warnings"]);
     assert_has(
         &net.run_text("get n --namespace notes").expect(0).err,
         &format!("in doubt: intent {id}"),

@@ -27,8 +27,8 @@ use serde_json::{Value, json};
 use self::balance::{BALANCE_PROOF_VERSION, MAX_BALANCE_PROOF_BYTES};
 use crate::args::ReadArgs;
 use crate::error::CliError;
-use crate::output::Output;
 use crate::output::format::{bytes_json, read_block_ref, read_duration, with_fields};
+use crate::output::{Output, atomic_file};
 use crate::rpc::certification;
 use crate::rpc::certification::{ProofResult, VerifyPolicyArgs, verification_error};
 use crate::session::offline::OfflineArgs;
@@ -248,8 +248,7 @@ pub(crate) fn not_executed_error(subject: &str, last: Height) -> CliError {
 impl ProvenRead {
     /// Writes the proof to the file of `--out`, if that was given.
     pub(crate) fn save(&self) -> Result<(), CliError> {
-        let write =
-            |path: &PathBuf| std::fs::write(path, &self.bytes).map_err(|error| CliError::file(path, "write", &error));
+        let write = |path: &PathBuf| atomic_file::write(path, &self.bytes);
         self.file.as_ref().map_or(Ok(()), write)
     }
 

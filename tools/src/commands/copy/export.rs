@@ -155,6 +155,7 @@ impl Export {
         );
         let Some(path) = &self.out else {
             output.note(text);
+            output.warn_all((is_shard && output.is_json()).then(|| shard_line(true).trim()));
             return Ok(());
         };
         let length = fs::metadata(path).map_err(|error| CliError::file(path, "read", &error))?;

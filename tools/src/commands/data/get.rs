@@ -76,10 +76,8 @@ impl Get {
     fn print(&self, found: &Found, key: &[u8], output: Output) -> Result<(), CliError> {
         let namespace = &self.reading.namespace;
         let complete = |json| found.holder.add_to(with_shard(json, found.shard.as_deref()));
-        let print_notes = || {
-            found.proven.iter().for_each(|proven| output.note(proven.note()));
-            found.holder.note(output, "the key");
-        };
+        let print_notes = || found.proven.iter().for_each(|proven| output.note(proven.note()));
+        found.holder.warn(output, "the key");
         let Some(entry) = &found.entry else {
             print_notes();
             let shard = found.shard.as_ref().map(|name| format!(" of {name}"));

@@ -87,7 +87,7 @@ impl History {
         let (next, height) = (page.next.map(|it| it.to_string()), page.height.map(|it| it.to_string()));
         if output.is_json() {
             let json = with_fields(json!({"next": next, "height": height}), [("entries", entries.into())]);
-            return output.line(with_missing(json, &page.missing));
+            return output.data(&with_missing(json, &page.missing), "");
         }
         if let Some(next) = next {
             let at = height.map(|height| format!(" --at {height}")).unwrap_or_default();

@@ -125,7 +125,7 @@ impl Show {
         };
         let ((owner, membership), holder) =
             session.run(async { tokio::try_join!(self.target.read(&session, self.at), holder) })?;
-        holder.note(output, "the owner");
+        holder.warn(output, "the owner");
         let Some(owner) = owner else {
             let at = self.at.map(|height| format!(" at height {height}")).unwrap_or_default();
             let text = self.target.no_owner_text() + &at;

@@ -117,10 +117,11 @@ impl Scan {
             let height = page.height.map(|height| height.to_string());
             let next = page.next.as_ref().map(|key| bytes_json(key));
             let json = json!({"entries": entries.collect::<Vec<_>>(), "next": next, "height": height});
-            return output.line(match page.proven {
+            let json = match page.proven {
                 Some(proven) => with_fields(json, [("proof", proven.json())]),
                 None => json,
-            });
+            };
+            return output.data(&json, "");
         }
         for entry in &page.entries {
             output.line(format_args!(

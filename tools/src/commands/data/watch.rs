@@ -15,7 +15,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::rpc::block::{block_line, detailed_json, transaction_lines};
 use crate::rpc::origin::fetch::OriginFetcher;
-use crate::rpc::shards::note_one_shard;
+use crate::rpc::shards::warn_of_one_shard;
 use crate::session::Session;
 
 /// Default time to keep retrying while no node responds.
@@ -52,8 +52,11 @@ impl Watch {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         let retry_timeout = global.timeout.unwrap_or(RETRY_TIMEOUT);
+        if !self.once {
+            output.warn_at_once();
+        }
         session.run(async {
-            note_one_shard(&session, global, output, "this stream").await;
+            warn_of_one_shard(&session, global, output, "this stream").await;
             self.follow(&session, retry_timeout, output).await
         })
     }

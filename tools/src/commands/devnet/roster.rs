@@ -133,7 +133,8 @@ fn adopt(devnet: &Devnet, file: &Path, replaced: Option<&DevnetNode>, output: Ou
     }
     let genesis = dir.join(GENESIS_FILE);
     if !genesis.exists() {
-        fs::copy(devnet.dir.join(GENESIS_FILE), &genesis).map_err(|error| CliError::file(&genesis, "write", &error))?;
+        let copied = fs::read(devnet.dir.join(GENESIS_FILE)).and_then(|bytes| atomic_file::replace(&genesis, &bytes));
+        copied.map_err(|error| CliError::file(&genesis, "write", &error))?;
     }
     let (listen, operations) = (config.listen, config.operations.listen);
     let Some(old) = replaced.filter(|_| is_default((config, extra))) else {
@@ -156,9 +157,7 @@ fn adopt(devnet: &Devnet, file: &Path, replaced: Option<&DevnetNode>, output: Ou
         "note: from its next start, the new node has the settings of {}",
         source.dir.display()
     ));
-    for note in new.notes {
-        output.note(format_args!("note: {note}"));
-    }
+    output.warn_all(new.notes);
     Ok(())
 }
 

@@ -91,6 +91,7 @@ impl Up {
             return started;
         }
         let result = started.and_then(|()| {
+            output.warn_at_once();
             output.note("the nodes are running; press Ctrl-C to stop them");
             block_on(wait_for_signal(children, output))
         });
@@ -406,7 +407,7 @@ async fn wait_for_signal(mut children: Vec<SpawnedNode>, output: Output) -> Resu
     let (shutdown, mut hangup) = (Shutdown::listen()?, signal(SignalKind::hangup())?);
     let report_exits = async {
         while tokio::time::timeout(EXIT_CHECK_INTERVAL, hangup.recv()).await.is_err() {
-            let report = |error: &CliError| output.note(&error.message);
+            let report = |error: &CliError| output.warn(&error.message);
             children.retain_mut(|child| child.exit_error().inspect(report).is_none());
         }
     };

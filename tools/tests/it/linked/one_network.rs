@@ -100,6 +100,9 @@ fn governance_reaches_every_shard_or_says_that_it_has_not() {
         net.run_text(&format!("{line} --network shard2"))
             .complains(0, "only shard 'shard2'");
     }
+    // The lines of a stream do not carry warnings.
+    let stream = net.run("watch --once --network shard2");
+    stream.complains(0, r#"{"warnings":["this stream covers only shard 'shard2'"#);
 }
 
 #[test]

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use super::source::ChainLocation;
 use super::{finding_json, with_progress};
 use crate::error::CliError;
-use crate::output::Output;
 use crate::output::format::time_text;
+use crate::output::{Output, atomic_file};
 use crate::rpc::queried_node::RemoteAccess;
 
 /// The result of reading two chains together, before the first one has been verified.
@@ -94,7 +94,7 @@ impl Equivocator {
                 continue;
             }
             if let Some(file) = &file {
-                std::fs::write(file, proof.encode()).map_err(|error| CliError::file(file, "write", &error))?;
+                atomic_file::write(file, &proof.encode())?;
             }
             equivocators.push(Self { guilty, file });
         }

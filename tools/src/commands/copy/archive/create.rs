@@ -68,7 +68,7 @@ impl Create {
             }
             Err(ArchiveError::Damaged(finding)) if finding.kind == FindingKind::MissingFile.code() => {
                 Archive::restore_manifest(backend.clone(), source.network(), self.segment_blocks)?;
-                output.note("the archive had no manifest, so a new one was written");
+                output.warn("the archive had no manifest, so a new one was written");
             }
             opened => drop(opened?),
         }

@@ -81,7 +81,7 @@ fn update(source: &ChainSource, dir: &Path, output: Output) -> Result<TablesSumm
     let is_adding_columns = writer.is_adding_columns();
     match write_blocks(writer, source, output) {
         Err(error) if is_adding_columns && error.code == "not_whole" => {
-            output.note("the source lacks old blocks, so the tables continue without those columns");
+            output.warn("the source lacks old blocks, so the tables continue without those columns");
             write_blocks(TableWriter::open(dir, source.network())?, source, output)
         }
         result => result,

@@ -52,7 +52,7 @@ impl ShowBalance {
         };
         let (definition, holder) = tokio::try_join!(context.definition(namespace, asset), holder)?;
         let decimals = definition.decimals;
-        holder.note(output, "the account");
+        holder.warn(output, "the account");
         let (found, proof) = if self.proving.proof {
             let fetched = self.proving.fetch_balance(session, namespace, asset, &account, at);
             let (proven, read) = fetched.await?;

@@ -105,8 +105,8 @@ impl Import {
                 let is_paid = |value: Vec<u8>| value == codec::encode(instruction);
                 certification.require(proof, is_paid).await;
             }
-            output.done(&certification.add_to(json), certification.text(text.clone()), text)?;
             self.wait.note_unverified(output);
+            output.done(&certification.add_to(json), certification.text(text.clone()), text)?;
             certification.check()?;
             check_refusals(summary)
         })

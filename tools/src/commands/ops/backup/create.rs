@@ -19,7 +19,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::rpc::membership::FetchedMembership;
-use crate::rpc::shards::note_one_shard;
+use crate::rpc::shards::warn_of_one_shard;
 use crate::session::{ADMINISTRATOR_KEY_FILE, Session, unexpected_response};
 
 /// Timeout of each membership or status request while a node is being chosen.
@@ -54,7 +54,7 @@ impl Create {
             let backup = backup.await;
             client.close().await;
             let backup = backup?;
-            note_one_shard(&session, global, output, "this backup").await;
+            warn_of_one_shard(&session, global, output, "this backup").await;
             print_backup(&backup, output)
         })
     }

@@ -45,7 +45,9 @@ enum LogView<'a> {
         lag_seconds: f64,
     },
     Warning {
+        /// The same text as in `warnings`, for scripts that read this field.
         warning: &'a str,
+        warnings: [&'a str; 1],
     },
 }
 
@@ -62,7 +64,11 @@ impl Reporter {
     }
 
     pub(super) fn warn(&self, warning: &str) {
-        self.log(&LogView::Warning { warning }, &format!("warning: {warning}"));
+        if self.output.is_json() && !self.follows {
+            return self.output.warn(warning);
+        }
+        let warnings = [warning];
+        self.log(&LogView::Warning { warning, warnings }, &format!("warning: {warning}"));
     }
 
     pub(super) fn clear_bar(&self) {
