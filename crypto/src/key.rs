@@ -194,16 +194,27 @@ impl PublicKey {
         der.strip_prefix(&SPKI_PREFIX)?.try_into().ok().map(Self)
     }
 
-    /// Parses one line in OpenSSH's form, `ssh-ed25519 BASE64 [COMMENT]`. Returns `None` for any other text.
+    /// Parses one line in OpenSSH's form, `ssh-ed25519 BASE64 [COMMENT]`, or takes the key from the line of its
+    /// certificate, which is not verified. Returns `None` for any other text.
     #[must_use]
     pub fn from_openssh(line: &str) -> Option<Self> {
         let mut words = line.split_ascii_whitespace();
-        if words.next()? != "ssh-ed25519" || line.trim().contains(['\n', '\r']) {
+        let (key_type, mut encoded) = (words.next()?, words.next()?.as_bytes().to_vec());
+        if line.trim().contains(['\n', '\r']) {
             return None;
         }
-        let mut buffer = [0; SSH_PREFIX.len() + KEY_LENGTH];
-        let blob = Base64::decode(words.next()?, &mut buffer).ok()?;
-        blob.strip_prefix(SSH_PREFIX)?.try_into().ok().map(Self)
+        let blob = Base64::decode_in_place(&mut encoded).ok()?;
+        match key_type {
+            "ssh-ed25519" => blob.strip_prefix(SSH_PREFIX)?.try_into().ok().map(Self),
+            // A certificate starts with three strings: its type, a nonce, and the key (OpenSSH's PROTOCOL.certkeys).
+            "ssh-ed25519-cert-v01@openssh.com" => {
+                let rest = blob.strip_prefix(b"\0\0\0\x20")?.strip_prefix(key_type.as_bytes())?;
+                let (nonce_length, rest) = rest.split_first_chunk()?;
+                let rest = rest.get(u32::from_be_bytes(*nonce_length) as usize..)?;
+                rest.strip_prefix(b"\0\0\0\x20")?.first_chunk().copied().map(Self)
+            }
+            _ => None,
+        }
     }
 }
 

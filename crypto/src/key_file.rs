@@ -3,8 +3,12 @@
 //! A file is created with mode 0600 and never overwritten. A secret key is refused if [its mode](is_private_mode) is
 //! too open. Version 1 carries no public key; OpenSSL cannot read version 2. Encrypted files use PBES2 with scrypt and
 //! AES-256-CBC. Sources: RFC 8410, section 7; RFC 8018; RFC 7914. Asking for the passphrase is up to the caller.
+//!
+//! A key can also be read from a [`pipe`], whose mode is not checked.
 
 mod format;
+pub mod pipe;
+pub mod redact;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -46,7 +50,10 @@ const MAX_PBKDF2_ITERATIONS: u32 = 10_000_000;
 #[non_exhaustive]
 pub enum KeyFileError {
     /// The file does not exist.
-    #[error("{}: no such key file; check the path, or create a key with `quipu key generate FILE`", path.display())]
+    #[error(
+        "{}: no such key file; check the path, or create a key with `quipu key generate FILE`",
+        shown(path)
+    )]
     Missing {
         /// The path of the key file.
         path: PathBuf,
@@ -60,8 +67,8 @@ pub enum KeyFileError {
         /// The path of the existing file.
         path: PathBuf,
     },
-    /// The path is not a regular file: it is a directory, device or pipe, for example.
-    #[error("{}: is not a regular file; give the path of a key file", path.display())]
+    /// The path is neither a regular file nor a pipe: it is a directory or a device, for example.
+    #[error("{}: is not a regular file or a pipe; give the path of a key file", path.display())]
     NotAFile {
         /// The rejected path.
         path: PathBuf,
@@ -79,7 +86,7 @@ pub enum KeyFileError {
         mode: u32,
     },
     /// An I/O operation failed.
-    #[error("{}: cannot {action} the key file: {source}", path.display())]
+    #[error("{}: cannot {action} the key file: {source}", shown(path))]
     Io {
         /// The path of the key file.
         path: PathBuf,
@@ -173,6 +180,11 @@ pub enum KeyFileError {
     /// The operating system's random number generator failed to provide the salt or IV.
     #[error(transparent)]
     Random(#[from] RandomError),
+}
+
+/// A path that could not be opened, and so may be the key itself.
+fn shown(path: &Path) -> String {
+    redact::keys_and_seeds(&path.to_string_lossy())
 }
 
 /// Reads the secret key in `path`. The passphrase is ignored if the file is not encrypted.
@@ -317,8 +329,15 @@ fn read_content(path: &Path) -> Result<(KeyFileContent, u32), KeyFileError> {
             source,
         },
     };
-    // Check the file type before opening, because opening a FIFO blocks until it has a writer. The mode is read from
-    // the open handle, so it belongs to the file that is actually read.
+    let parse = |bytes: &[u8], mode| match bytes.len() {
+        0..=MAX_FILE => Ok((format::parse(bytes), mode)),
+        _ => Err(KeyFileError::TooLarge { path: path.to_owned() }),
+    };
+    if let Some(bytes) = pipe::read(path).map_err(io)? {
+        return parse(&bytes, 0o600);
+    }
+    // Check the file type before opening, because a device can block. The mode is read from the open handle, so it
+    // belongs to the file that is actually read.
     let metadata = fs::metadata(path).map_err(io)?;
     if !metadata.is_file() {
         return Err(KeyFileError::NotAFile { path: path.to_owned() });
@@ -329,10 +348,7 @@ fn read_content(path: &Path) -> Result<(KeyFileContent, u32), KeyFileError> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_FILE + 1));
     let limit = u64::try_from(MAX_FILE + 1).unwrap_or(u64::MAX);
     file.take(limit).read_to_end(&mut bytes).map_err(io)?;
-    if bytes.len() > MAX_FILE {
-        return Err(KeyFileError::TooLarge { path: path.to_owned() });
-    }
-    Ok((format::parse(&bytes), mode))
+    parse(&bytes, mode)
 }
 
 fn decrypt(path: &Path, der: &[u8], passphrase: &str) -> Result<SecretDocument, KeyFileError> {

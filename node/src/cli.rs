@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
+use quipu_crypto::key_file::redact;
 use quipu_node::config::{
     CONFIG_FILE, ConfigFile, KEY_FILE, NEXT_KEY_FILE, NEXT_PUBLIC_FILE, NodeSettings, PUBLIC_FILE, node_dir, owner,
 };
@@ -76,7 +77,7 @@ enum Command {
         #[command(flatten)]
         passphrase: PassphraseArgs,
         /// Log filter, such as info or info,quipu_node=debug; overrides `log` in node.toml
-        #[arg(long, env = "QUIPU_LOG")]
+        #[arg(long, env = "QUIPU_LOG", hide_env_values = true)]
         log: Option<String>,
     },
     /// Generate the node's next key, the first step of a key rotation
@@ -358,7 +359,7 @@ fn print_stdout(text: &str) -> anyhow::Result<()> {
 
 /// Prints the error to stderr.
 pub(crate) fn print_error(error: &anyhow::Error) {
-    logging::print_line(&format!("quipu-node: {}", format_error_chain(error)));
+    logging::print_line(&format!("quipu-node: {}", redact::keys(&format_error_chain(error))));
 }
 
 /// Formats an error with its causes, omitting those that its message already includes.

@@ -8,6 +8,7 @@ mod cli;
 use std::io::Write as _;
 
 use clap::Parser;
+use quipu_crypto::key_file::redact;
 
 /// A node passes blocks and transactions between threads, and frees them out of allocation order. With the system
 /// allocator, the heap fragments and the CPU time per transaction keeps growing. `build.rs` makes RocksDB use mimalloc
@@ -26,11 +27,22 @@ impl Drop for FlushLogs {
 }
 
 fn main() {
-    let command = cli::Cli::parse();
+    let command = cli::Cli::try_parse().unwrap_or_else(|error| exit_with_usage(&error));
     let flush = FlushLogs;
     let failed = command.run().inspect_err(cli::print_error).is_err();
     drop(flush);
     exit_without_destructors(failed.into());
+}
+
+/// Prints the help, or a usage error without any secret key that it quotes.
+fn exit_with_usage(error: &clap::Error) -> ! {
+    let rendered = error.render().to_string();
+    let text = redact::keys_and_seeds(&rendered);
+    if !error.use_stderr() || text == rendered {
+        error.exit();
+    }
+    let _best_effort = write!(std::io::stderr(), "{text}");
+    std::process::exit(error.exit_code())
 }
 
 /// Ends the process without running the destructors of C++ statics. Background threads such as the scrubber are not

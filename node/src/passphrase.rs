@@ -5,6 +5,7 @@ use std::io::{self, Read, Write as _};
 use std::path::PathBuf;
 
 use clap::Args;
+use quipu_crypto::key_file::redact;
 
 /// The maximum size of a passphrase file in bytes.
 const MAX_FILE_BYTES: u16 = 4096;
@@ -22,26 +23,35 @@ pub struct PassphraseArgs {
 
 /// A passphrase file is unusable. The message never has its content.
 #[derive(Debug, thiserror::Error)]
-#[error("--passphrase-file {}: {cause}; give a readable file whose only line is the passphrase", path.display())]
+#[error(
+    "--passphrase-file {}: {cause}; give a readable file whose only line is the passphrase",
+    redact::keys_and_seeds(&path.to_string_lossy())
+)]
 pub struct PassphraseFileError {
     path: PathBuf,
     cause: io::Error,
 }
 
 impl PassphraseArgs {
+    /// The warning for a passphrase that was given as an argument.
+    #[must_use]
+    pub fn warning(&self) -> Option<&'static str> {
+        // The parsed value does not show whether it came from the variable.
+        let is_option = |word: &[u8]| word == b"--passphrase" || word.starts_with(b"--passphrase=");
+        let is_argument =
+            self.passphrase.is_some() && std::env::args_os().any(|word| is_option(word.as_encoded_bytes()));
+        is_argument.then_some(
+            "other users can see --passphrase in the process list; use --passphrase-file or QUIPU_NODE_PASSPHRASE",
+        )
+    }
+
     /// Returns the passphrase, if one was given. If `warns` is set and it was an argument, warns on standard error.
     ///
     /// # Errors
     /// If the file cannot be read, or is not one line of UTF-8 text.
     pub fn read(&self, warns: bool) -> Result<Option<String>, PassphraseFileError> {
-        // The parsed value does not show whether it came from the variable.
-        let is_option = |word: &[u8]| word == b"--passphrase" || word.starts_with(b"--passphrase=");
-        if warns && std::env::args_os().any(|word| is_option(word.as_encoded_bytes())) {
-            let _best_effort = writeln!(
-                io::stderr(),
-                "warning: other users can see --passphrase in the process list; use --passphrase-file or \
-                 QUIPU_NODE_PASSPHRASE"
-            );
+        if let Some(warning) = self.warning().filter(|_| warns) {
+            let _best_effort = writeln!(io::stderr(), "warning: {warning}");
         }
         let Some(path) = self.passphrase_file.clone() else {
             return Ok(self.passphrase.clone());

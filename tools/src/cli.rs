@@ -9,10 +9,12 @@ mod sharded;
 mod witness;
 
 use std::ffi::OsString;
+use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
+use quipu_crypto::key_file::redact;
 use quipu_node::help_examples::WithExamples as _;
 
 use crate::args::GlobalArgs;
@@ -386,6 +388,8 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
             private::hide_stray_argument(&mut error);
         }
     }
+    let rendered = error.render().to_string();
+    let text = redact::keys_and_seeds(&rendered);
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // Ignore a closed output pipe.
@@ -393,7 +397,6 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
             Err(ExitCode::SUCCESS)
         }
         _ if output.is_json() => {
-            let text = error.render().to_string();
             let message = text
                 .split("\n\n")
                 .next()
@@ -404,7 +407,12 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
             ))
         }
         _ => {
-            let _ = error.print();
+            // Only `print` has colours.
+            let _ = if text == rendered {
+                error.print()
+            } else {
+                write!(io::stderr(), "{text}")
+            };
             Err(output.usage_exit())
         }
     }

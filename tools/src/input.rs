@@ -6,6 +6,7 @@ use std::path::Path;
 
 use quipu_client::file_hash;
 pub(crate) use quipu_client::plan::text::decode;
+use quipu_crypto::key_file::pipe;
 use quipu_ledger::display::escape_inline;
 use quipu_records::{FileError, InputError};
 
@@ -43,6 +44,10 @@ pub(crate) fn hash(path: &Path) -> Result<String, CliError> {
 }
 
 fn consume<T>(path: &Path, read: impl FnOnce(Box<dyn Read>) -> io::Result<T>) -> Result<T, CliError> {
+    if pipe::was_read(if path == "-" { Path::new("/dev/stdin") } else { path }) {
+        let text = format!("{} has already been read as a key", name(path));
+        return Err(CliError::usage(text).hint("give the key its own pipe, as in <(COMMAND)"));
+    }
     let result = if path == "-" {
         read(Box::new(io::stdin()))
     } else {

@@ -11,6 +11,7 @@
 mod decoding;
 mod key_file;
 mod key_file_formats;
+mod key_file_secrets;
 mod lanes;
 mod lattice;
 mod merkle;

@@ -2,9 +2,13 @@
 //!
 //! It speaks two exchanges of the agent protocol (draft-ietf-sshm-ssh-agent): list identities, and sign. Each opens its
 //! own connection, so a restarted agent needs no special handling. All calls block.
+//!
+//! A client retries its connections, and each handshake may be a prompt. So handshakes reach the agent one at a time,
+//! and none for ten seconds after one was declined or left unanswered.
 
 use std::io::{self, Read as _, Write as _};
 use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use quipu_crypto::hash::Hash;
@@ -17,6 +21,9 @@ use socket2::{Domain, SockAddr, Socket, Type};
 /// The maximum size of a message in either direction. OpenSSH has the same limit.
 const MAX_MESSAGE_BYTES: usize = 256 * 1024;
 const KEY_TYPE: &[u8] = b"ssh-ed25519";
+const CERTIFICATE_TYPE: &[u8] = b"ssh-ed25519-cert-v01@openssh.com";
+/// How long the agent is left alone after a request was declined or timed out.
+const PAUSE: Duration = Duration::from_secs(10);
 
 const FAILURE: u8 = 5;
 const REQUEST_IDENTITIES: u8 = 11;
@@ -29,18 +36,23 @@ const SIGN_RESPONSE: u8 = 14;
 pub struct SshAgent {
     socket: PathBuf,
     timeout: Duration,
+    is_refusal_final: bool,
+    /// The last request that was declined or timed out. The lock is held while the agent is asked.
+    failure: Arc<Mutex<Option<(Instant, SignerError)>>>,
 }
 
 /// A key that an agent lists. Its texts come from the agent, so escape them before printing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AgentIdentity {
-    /// The public key, if it is a plain Ed25519 key. Quipu can use no other.
+    /// The public key, if it is a plain Ed25519 key or the certificate of one. Quipu can use no other.
     pub key: Option<PublicKey>,
     /// SSH's name of the key type, such as `ssh-ed25519`.
     pub key_type: String,
     /// The comment with which the key was added.
     pub comment: String,
+    /// The encoded key or certificate, by which a request names it.
+    blob: Vec<u8>,
 }
 
 impl SshAgent {
@@ -52,6 +64,8 @@ impl SshAgent {
         Self {
             socket: socket.into(),
             timeout: Self::DEFAULT_TIMEOUT,
+            is_refusal_final: false,
+            failure: Arc::default(),
         }
     }
 
@@ -73,6 +87,25 @@ impl SshAgent {
         Self { timeout, ..self }
     }
 
+    /// Makes a declined request the last one: all keys from this value and its clones then fail without asking. The
+    /// refusal of an agent that is locked or has dropped the key is not final.
+    #[must_use]
+    pub fn with_final_refusal(mut self) -> Self {
+        self.is_refusal_final = true;
+        self
+    }
+
+    /// The error of the declined request, if there was one and it is [final](Self::with_final_refusal). It does not block.
+    #[must_use]
+    pub fn final_refusal(&self) -> Option<SignerError> {
+        let (_, error) = self.failure.try_lock().ok()?.clone()?;
+        self.is_final(&error).then_some(error)
+    }
+
+    fn is_final(&self, error: &SignerError) -> bool {
+        self.is_refusal_final && error.kind() == SignerErrorKind::Refused
+    }
+
     /// Lists the agent's keys. A locked agent lists none.
     ///
     /// # Errors
@@ -81,16 +114,33 @@ impl SshAgent {
         self.call(&[REQUEST_IDENTITIES], parse_identities)
     }
 
-    /// Returns the signer for one of the agent's keys.
+    /// Returns the signer for one of the agent's keys, which the agent may hold only with its certificate.
     ///
     /// # Errors
     /// Like [`Self::identities`], and [`SignerErrorKind::UnknownKey`] if the agent does not list the key.
     pub fn key(&self, public: PublicKey) -> Result<AgentKey, SignerError> {
-        if self.identities()?.iter().all(|listed| listed.key != Some(public)) {
-            return Err(self.error(SignerErrorKind::UnknownKey, &format!("does not list {public}")));
+        let (is_certified, mut agent) = (self.find(public)? != plain_blob(public), self.clone());
+        if !self.is_refusal_final {
+            agent.failure = Arc::default();
         }
-        let agent = self.clone();
-        Ok(AgentKey { agent, public })
+        Ok(AgentKey {
+            agent,
+            public,
+            is_certified,
+        })
+    }
+
+    /// The encoding under which the agent lists `public`. A plain key is shorter than a certificate, and is preferred.
+    fn find(&self, public: PublicKey) -> Result<Vec<u8>, SignerError> {
+        let listed = self
+            .identities()?
+            .into_iter()
+            .filter(|listed| listed.key == Some(public));
+        listed.map(|listed| listed.blob).min_by_key(Vec::len).ok_or_else(|| {
+            // The digits may be a seed that the user has mistaken for the public key.
+            let what = format!("does not list the key {:.8}...", public.to_string());
+            self.error(SignerErrorKind::UnknownKey, &what)
+        })
     }
 
     fn call<T>(&self, request: &[u8], parse: fn(&[u8]) -> Option<T>) -> Result<T, SignerError> {
@@ -122,6 +172,8 @@ impl SshAgent {
 pub struct AgentKey {
     agent: SshAgent,
     public: PublicKey,
+    /// Whether the agent has only a certificate. That is looked up for each signature, because it may be renewed.
+    is_certified: bool,
 }
 
 impl AgentKey {
@@ -134,9 +186,31 @@ impl AgentKey {
     }
 
     fn sign(&self, message: &[u8]) -> Result<Signature, SignerError> {
-        let (key, flags) = ([string(KEY_TYPE), string(self.public.as_bytes())].concat(), vec![0; 4]);
+        let key = if self.is_certified {
+            self.agent.find(self.public)?
+        } else {
+            plain_blob(self.public)
+        };
+        let flags = vec![0; 4];
         let request = [vec![SIGN_REQUEST], string(&key), string(message), flags].concat();
         verified(&self.public, message, self.agent.call(&request, parse_signature)?)
+    }
+
+    /// Waits for the answers to earlier requests, and signs unless one of them forbids asking again.
+    fn sign_in_turn(&self, message: &[u8]) -> Result<Signature, SignerError> {
+        let mut failure = self.agent.failure.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((time, error)) = &*failure
+            && (self.agent.is_final(error) || time.elapsed() < PAUSE)
+        {
+            return Err(error.clone());
+        }
+        self.sign(message).inspect_err(|error| {
+            // The protocol gives no reason for a refusal. An agent that does not list the key has shown no prompt.
+            let is_declined = error.kind() == SignerErrorKind::Refused && self.agent.find(self.public).is_ok();
+            if is_declined || error.kind() == SignerErrorKind::TimedOut {
+                *failure = Some((Instant::now(), error.clone()));
+            }
+        })
     }
 }
 
@@ -146,12 +220,15 @@ impl KeySigner for AgentKey {
     }
 
     fn sign_hash(&self, hash: &Hash) -> Result<Signature, SignerError> {
+        if self.agent.is_refusal_final {
+            return self.sign_in_turn(hash.as_bytes());
+        }
         self.sign(hash.as_bytes())
     }
 
     fn sign_handshake(&self, message: &[u8]) -> Result<Signature, SignerError> {
         check_handshake(message)?;
-        self.sign(message)
+        self.sign_in_turn(message)
     }
 }
 
@@ -216,6 +293,10 @@ fn string(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
 }
 
+fn plain_blob(public: PublicKey) -> Vec<u8> {
+    [string(KEY_TYPE), string(public.as_bytes())].concat()
+}
+
 fn take_length(input: &mut &[u8]) -> Option<usize> {
     Some(u32::from_be_bytes(input.split_off(..4)?.try_into().ok()?) as usize)
 }
@@ -234,12 +315,25 @@ fn parse_ed25519<const N: usize>(mut blob: &[u8]) -> Option<[u8; N]> {
         .filter(|_| key_type == KEY_TYPE && blob.is_empty())
 }
 
+/// Decodes the key of a certificate, which follows its type and a nonce (OpenSSH's PROTOCOL.certkeys).
+fn parse_certified(mut blob: &[u8]) -> Option<[u8; 32]> {
+    let (key_type, _nonce, key) = (
+        take_string(&mut blob)?,
+        take_string(&mut blob)?,
+        take_string(&mut blob)?,
+    );
+    key.try_into().ok().filter(|_| key_type == CERTIFICATE_TYPE)
+}
+
 fn parse_identities(response: &[u8]) -> Option<Vec<AgentIdentity>> {
     let (mut rest, mut identities) = (response.strip_prefix(&[IDENTITIES_ANSWER])?, Vec::new());
     for _ in 0..take_length(&mut rest)? {
         let (mut blob, comment) = (take_string(&mut rest)?, take_string(&mut rest)?);
         identities.push(AgentIdentity {
-            key: parse_ed25519(blob).map(PublicKey::from_bytes),
+            key: parse_ed25519(blob)
+                .or_else(|| parse_certified(blob))
+                .map(PublicKey::from_bytes),
+            blob: blob.to_vec(),
             key_type: String::from_utf8_lossy(take_string(&mut blob)?).into_owned(),
             comment: String::from_utf8_lossy(comment).into_owned(),
         });

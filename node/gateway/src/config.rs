@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 use std::net::IpAddr;
 
+use quipu_crypto::key_file::redact;
 use quipu_genesis::syntax::TextPosition;
 use quipu_ledger::operation::Namespace;
 use reqwest::Url;
@@ -174,7 +175,8 @@ impl Grant {
     }
 
     fn validate(&self) -> Result<(), String> {
-        ensure(!self.key.is_empty(), "`key` must name a key file, or agent:KEY")?;
+        let is_name = !self.key.is_empty() && !redact::has_key(&self.key);
+        ensure(is_name, "`key` must name a key file, or agent:KEY")?;
         let are_names = !self.namespaces.is_empty() && self.namespaces.iter().all(|name| Namespace::new(name).is_ok());
         ensure(
             are_names || self.namespaces == [ALL_NAMESPACES],

@@ -64,7 +64,7 @@ pub(super) struct ArchivePeerArgs {
     #[command(flatten)]
     passphrase: PassphraseArgs,
     /// Log filter, such as info or info,quipu_ring=debug
-    #[arg(long, env = "QUIPU_LOG")]
+    #[arg(long, env = "QUIPU_LOG", hide_env_values = true)]
     log: Option<String>,
 }
 

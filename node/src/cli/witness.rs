@@ -39,7 +39,7 @@ pub(super) struct WitnessArgs {
     #[command(flatten)]
     passphrase: PassphraseArgs,
     /// Log filter, such as info or warn
-    #[arg(long, env = "QUIPU_LOG")]
+    #[arg(long, env = "QUIPU_LOG", hide_env_values = true)]
     log: Option<String>,
 }
 

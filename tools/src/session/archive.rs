@@ -94,8 +94,8 @@ impl RingAccess<'_> {
             Ok(_) => {}
             Err(error @ ClientError::Refused { .. }) => return Err(error.into()),
             Err(_) => {
-                let warning = "warning: no node reports the membership, so peers of revoked members are not recognised";
-                self.output.note(warning);
+                let warning = "no node reports the membership, so peers of revoked members are not recognised";
+                self.output.warn(warning);
                 ledger.mark_outdated();
             }
         }

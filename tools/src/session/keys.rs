@@ -1,7 +1,9 @@
 //! Arguments that name a member's or administrator's key: a key file, or `agent:KEY` for a key in the ssh-agent.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use quipu_client::SshAgent;
 use quipu_crypto::key::PublicKey;
@@ -15,6 +17,13 @@ use crate::output::Output;
 
 /// What precedes the public key in an argument that names a key in the agent.
 pub(crate) const AGENT_PREFIX: &str = "agent:";
+
+/// How often a command that runs until it is stopped checks whether the user has declined a prompt.
+const DECLINE_POLL: Duration = Duration::from_millis(250);
+
+/// The agent of all the command's keys, so that a declined prompt is the last one, whichever client or shard asked.
+static AGENT: OnceLock<SshAgent> = OnceLock::new();
+static OUTLIVES_REFUSALS: AtomicBool = AtomicBool::new(false);
 
 /// A key from a file or in the agent. Signing may block, so a spawned task signs through a `Writer`.
 pub(crate) type SharedKey = Arc<dyn KeySigner>;
@@ -42,7 +51,33 @@ pub(crate) fn connect_key(global: &GlobalArgs) -> Result<Option<SharedKey>, CliE
 /// The user's agent. `--timeout` can shorten the wait for it.
 pub(crate) fn agent(global: &GlobalArgs) -> Result<SshAgent, CliError> {
     let limit = SshAgent::DEFAULT_TIMEOUT;
-    Ok(SshAgent::from_env()?.with_timeout(global.timeout.unwrap_or(limit).min(limit)))
+    let mut agent = SshAgent::from_env()?;
+    if !OUTLIVES_REFUSALS.load(Ordering::Relaxed) {
+        agent = AGENT.get_or_init(|| agent.with_final_refusal()).clone();
+    }
+    Ok(agent.with_timeout(global.timeout.unwrap_or(limit).min(limit)))
+}
+
+/// For a server that signs for many callers: with the keys that it loads later, a declined prompt fails one request.
+pub(crate) fn outlive_refusals() {
+    OUTLIVES_REFUSALS.store(true, Ordering::Relaxed);
+}
+
+/// Runs `work`, which retries for ever and can stop anywhere, and fails once the user has declined a prompt.
+pub(crate) async fn until_declined<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    let Some(agent) = AGENT.get() else { return work.await };
+    let declined = async {
+        loop {
+            match agent.final_refusal() {
+                Some(error) => return Err(error.into()),
+                None => tokio::time::sleep(DECLINE_POLL).await,
+            }
+        }
+    };
+    tokio::select! {
+        result = work => result,
+        result = declined => result,
+    }
 }
 
 /// Shows what `key` is about to sign if it is in the agent, whose own prompt cannot show that.

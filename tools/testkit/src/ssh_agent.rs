@@ -112,6 +112,18 @@ impl SshAgent {
         must("write a public key", fs::copy(self.dir.join("key.pub"), public_file));
     }
 
+    /// Generates an Ed25519 key that the agent holds only with its certificate, and writes both public files.
+    pub fn add_certified_key(&self, public_file: &Path, certificate_file: &Path) {
+        self.run(Command::new("ssh-keygen").args(["-t", "ed25519", "-N", "", "-f", "certified"]));
+        self.run(Command::new("ssh-keygen").args(["-s", "certified", "-I", "test", "certified.pub"]));
+        self.ssh_add(&["certified"]);
+        self.ssh_add(&["-d", "-k", "certified"]);
+        must("delete a key", fs::remove_file(self.dir.join("certified")));
+        for (name, file) in [("certified.pub", public_file), ("certified-cert.pub", certificate_file)] {
+            must("write a public key", fs::copy(self.dir.join(name), file));
+        }
+    }
+
     /// Runs `ssh-add` on this agent, and returns its output.
     pub fn ssh_add(&self, arguments: &[&str]) -> String {
         self.run(Command::new("ssh-add").args(arguments))

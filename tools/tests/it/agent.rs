@@ -16,6 +16,7 @@ fn a_network_is_founded_used_and_governed_with_agent_keys_only() {
     let node = net.found();
     assert_eq!([writer(&net, "greeting"), writer(&net, "reply")], ["ann", "bob"]);
     a_listed_key_signs_while_another_connects(&net);
+    a_key_signs_through_its_certificate(&net);
     files_are_imported_and_assets_move(&net);
     rotated_and_revoked_keys_are_refused(&net);
     // Each of these builds its own client.
@@ -46,6 +47,14 @@ fn a_listed_key_signs_while_another_connects(net: &AgentNetwork) {
     let bob = text(&keys[3]["public"]);
     net.ok(&format!("tx put hex v --key agent:{bob} --connect-key agent:ann.pub"));
     assert_eq!(writer(net, "hex"), "bob");
+}
+
+fn a_key_signs_through_its_certificate(net: &AgentNetwork) {
+    let path = |file| net.network.path(file);
+    net.agent.add_certified_key(&path("cy.pub"), &path("cy-cert.pub"));
+    net.ok(&format!("member add cy cy.pub --role writer {APPROVE}"));
+    net.ok("tx put certified v --key agent:cy-cert.pub --connect-key agent:cy.pub");
+    assert_eq!(writer(net, "certified"), "cy");
 }
 
 /// Imports the keys `row0` to `row19`.

@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::run::Rows as _;
 use crate::run::daemon::{daemon, free_address};
 use crate::run::network::Network;
-use crate::run::{command, quipu, said, text, words};
+use crate::run::{CommandOutput, assert_has, command, quipu, said, text, words};
 use crate::site::Site;
 
 fn openssl(dir: &Path, arguments: &str) {
@@ -60,6 +60,8 @@ fn a_network_works_with_public_key_files_and_group_readable_keys() {
     chmod(&dir.join("new.key"), 0o440);
     network.ok("tx put a 1 --key new.key");
 
+    a_key_comes_from_a_pipe(&network);
+
     openssl(dir, "pkey -in node1/node.key -pubout -out node1.pem");
     let nodes = network.ok("node list");
     let contact = format!("node1.pem@{}", text(&nodes["nodes"][0]["address"]));
@@ -81,6 +83,45 @@ fn a_network_works_with_public_key_files_and_group_readable_keys() {
     assert_eq!(verdict("TLS key").as_deref(), Some("doubtful"));
     chmod(&dir.join("node1/node.key"), 0o664);
     assert_eq!(verdict("configuration").as_deref(), Some("wrong"));
+}
+
+fn a_key_comes_from_a_pipe(network: &Network) {
+    let piped = |line: &str| {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        std::io::copy(&mut fs::File::open(network.path("new.key")).unwrap(), &mut writer).unwrap();
+        drop(writer);
+        said(network.command(&words(line)).stdin(reader))
+    };
+    piped("tx put piped 1 --key /dev/stdin --connect-key /dev/fd/0").expect(0);
+    assert_ne!(piped("tx put piped --value-file - --key /dev/stdin").code, Some(0));
+    let token = piped("gateway token add app --dir gateway --key /dev/stdin --namespace * --access read");
+    assert_has(&token.expect(2).err, "pipe");
+}
+
+#[test]
+fn a_secret_key_in_the_wrong_place_is_not_printed() {
+    const SECRET: &str = "0123456789ABCDEF";
+    let dir = tempfile::tempdir().unwrap();
+    let pem = format!("-----BEGIN OPENSSH PRIVATE KEY-----\nAAAA\n{SECRET}\n-----END OPENSSH PRIVATE KEY-----\n");
+    let (age, seed) = (format!("AGE-SECRET-KEY-PQ-1{SECRET}"), SECRET.repeat(4));
+    let check = |output: CommandOutput| {
+        assert_ne!(output.code, Some(0));
+        assert!(
+            !output.out.contains(SECRET) && !output.err.contains(SECRET),
+            "{}",
+            output.err
+        );
+    };
+    for secret in [pem.as_str(), &age, &seed] {
+        check(quipu(dir.path(), &["key", "show", secret]));
+        check(quipu(dir.path(), &["key", "agent", secret]));
+        check(daemon(dir.path(), &["run", secret]));
+    }
+    check(quipu(dir.path(), &["key", "generate", &age]));
+    check(said(
+        command(dir.path(), &words("get a --output json")).env("QUIPU_NETWORK", &pem),
+    ));
+    check(daemon(dir.path(), &["run", "--dir", &age]));
 }
 
 mod full_tier {

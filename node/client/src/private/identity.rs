@@ -1,8 +1,9 @@
 //! An organisation's `age` keys: the secret identity file, and the public recipient.
 #![expect(deprecated, reason = "format 1 uses X25519, which every `age` program reads")]
 
+use std::collections::BTreeSet;
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
@@ -10,6 +11,7 @@ use std::sync::Arc;
 
 use age::secrecy::ExposeSecret as _;
 use age::x25519;
+use quipu_crypto::key_file::{pipe, redact};
 use quipu_ledger::atomic_file::sync_dir_if_possible;
 use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
 use zeroize::Zeroizing;
@@ -23,12 +25,13 @@ const MAX_HEADER_BYTES: usize = 4096;
 const BECH32_DIGITS: &str = "qpzry9x8gf2tvdw0s3jn54khce6mua7l";
 
 /// The keys that decrypt an organisation's vault files, from a file in the format of `age-keygen`. The last key is the
-/// current one, and the others open older files. They cannot sign.
+/// current one, and the others open older files. They cannot sign. Only X25519 keys count: post-quantum, plugin and SSH
+/// keys in the file are skipped.
 #[derive(Clone)]
 pub struct Identity(Arc<Vec<x25519::Identity>>);
 
 impl Identity {
-    /// Reads an identity file.
+    /// Reads an identity file or a pipe. The content of a pipe is kept, so a later call gives the same keys.
     ///
     /// # Errors
     /// [`PrivateError::Identity`], also if the file's mode gives other users access.
@@ -47,26 +50,35 @@ impl Identity {
     /// Adds a new key to the file. Writers use it once it is [published](super::PrivateNamespace::publish).
     ///
     /// # Errors
-    /// [`PrivateError::Identity`].
+    /// [`PrivateError::Identity`], also if `path` is a pipe.
     pub fn rotate(path: &Path) -> Result<Self> {
-        Self::load_after(path, || read_keys(path).and_then(|_| append_key(path, false)))
+        Self::load_after(path, || {
+            // A shell's here-document can be a file that is already deleted.
+            let file = fs::metadata(path)?;
+            if !file.is_file() || file.nlink() == 0 {
+                let text = "a new key can be saved only in a regular file, not in a pipe; rotate a copy in a file";
+                return Err(io::Error::other(text));
+            }
+            read_keys(path).and_then(|_| append_key(path, false))
+        })
     }
 
     fn load_after(path: &Path, change: impl FnOnce() -> io::Result<()>) -> Result<Self> {
         let name = path.to_string_lossy();
-        if name.to_uppercase().contains(SECRET_PREFIX) {
+        if name.to_uppercase().contains(SECRET_PREFIX) || redact::has_key(&name) {
             return Err(PrivateError::Identity(
                 "expected the path of an identity file, not a key".into(),
             ));
         }
         let cause = match change().and_then(|()| read_keys(path)) {
-            Ok(keys) if keys.is_empty() => "it has no key; `quipu private init --rotate` adds one".to_owned(),
+            Ok(keys) if keys.is_empty() => "it has no X25519 key; `quipu private init --rotate` adds one".to_owned(),
             Ok(keys) => return Ok(Self(Arc::new(keys))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 format!("{error}; check the path, or run `quipu private init`")
             }
             Err(error) => error.to_string(),
         };
+        let name = redact::keys_and_seeds(&name);
         Err(PrivateError::Identity(format!(
             "cannot use the identity file {name}: {cause}"
         )))
@@ -100,25 +112,52 @@ impl fmt::Debug for Identity {
 }
 
 fn read_keys(path: &Path) -> io::Result<Vec<x25519::Identity>> {
-    let metadata = fs::metadata(path)?;
-    if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
-        return Err(io::Error::other("expected a regular file of at most 1 MiB"));
+    let unsuitable = || io::Error::other("expected a regular file or a pipe of at most 1 MiB");
+    let bytes = match pipe::read(path)? {
+        Some(bytes) if bytes.len() as u64 > MAX_FILE_BYTES => return Err(unsuitable()),
+        Some(bytes) => bytes,
+        None => {
+            let metadata = fs::metadata(path)?;
+            if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
+                return Err(unsuitable());
+            }
+            // As for signing keys, the group may have access: Kubernetes mounts secrets in that way.
+            if metadata.mode() & 0o017 != 0 {
+                return Err(io::Error::other("other users have access to it; run `chmod 600` on it"));
+            }
+            Zeroizing::new(fs::read(path)?)
+        }
+    };
+    // A comment may be in another encoding.
+    parse_keys(&Zeroizing::new(String::from_utf8_lossy(&bytes).into_owned())).map_err(io::Error::other)
+}
+
+/// A retired key must not become the current one. So a damaged X25519 key is an error, and a repeated one, as from an
+/// appended backup, counts where it first appears.
+fn parse_keys(text: &str) -> std::result::Result<Vec<x25519::Identity>, String> {
+    let lines = text.lines().map(|line| line.trim_start_matches('\u{feff}').trim());
+    let (mut lines, mut keys, mut has_pem_key) = (lines.zip(1_usize..), Vec::new(), false);
+    let mut seen = BTreeSet::new();
+    while let Some((line, number)) = lines.next() {
+        let is_other_type = line.starts_with("AGE-SECRET-KEY-PQ-") || line.starts_with("AGE-PLUGIN-");
+        if line.starts_with("-----BEGIN ") && line.ends_with("PRIVATE KEY-----") {
+            let end = lines.find(|(line, _)| line.starts_with("-----END ") || line.starts_with(SECRET_PREFIX));
+            has_pem_key = end.is_some_and(|(line, _)| line.starts_with('-'));
+            if !has_pem_key {
+                return Err(format!("the key that starts in line {number} has no END line"));
+            }
+        } else if line.starts_with("age-encryption.org/") || line.starts_with("-----BEGIN AGE ENCRYPTED") {
+            return Err("it is encrypted; pass it through a pipe, as in <(age --decrypt FILE)".to_owned());
+        } else if !(line.is_empty() || line.starts_with('#') || is_other_type) && seen.insert(line) {
+            let malformed = |_| format!("line {number} is not an X25519 key of `age-keygen`; repair or remove it");
+            keys.push(line.parse().map_err(malformed)?);
+        }
     }
-    // As for signing keys, the group may have access: Kubernetes mounts secrets in that way.
-    if metadata.mode() & 0o017 != 0 {
-        return Err(io::Error::other("other users have access to it; run `chmod 600` on it"));
+    // This also keeps a rotation from appending to a signing key that was named by mistake.
+    if has_pem_key && keys.is_empty() {
+        return Err("it has a signing or SSH key, but no X25519 key of `age-keygen`".to_owned());
     }
-    let mut text = Zeroizing::new(String::new());
-    File::open(path)?.read_to_string(&mut text)?;
-    let malformed = |number| io::Error::other(format!("line {number} is not an X25519 key of `age-keygen`"));
-    let lines = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .zip(1_usize..);
-    let keys = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
-    keys.map(|(line, number)| line.parse().map_err(|_| malformed(number)))
-        .collect()
+    Ok(keys)
 }
 
 /// Appends in one write. Unlike a rename, that puts no key into a temporary file, and loses none to a concurrent call.
@@ -131,8 +170,17 @@ fn append_key(path: &Path, is_new: bool) -> io::Result<()> {
         .create_new(is_new)
         .mode(0o600)
         .open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
+    let length = file.metadata()?.len();
+    file.write_all(text.as_bytes())
+        .and_then(|()| file.sync_all())
+        .inspect_err(|_| {
+            // A partial line, as on a full disk, would make the whole file unreadable.
+            let _best_effort = if is_new {
+                fs::remove_file(path)
+            } else {
+                file.set_len(length)
+            };
+        })?;
     sync_dir_if_possible(path.parent().unwrap_or(path))
 }
 
@@ -168,3 +216,6 @@ impl Recipient {
         age::encrypt(&self.0, plain).map_err(io::Error::other)
     }
 }
+
+#[cfg(test)]
+mod tests;

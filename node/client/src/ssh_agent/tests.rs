@@ -1,6 +1,7 @@
 //! The agent protocol against scripted responses. The command line's tests use a real agent.
 
 use std::os::unix::net::UnixListener;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -31,7 +32,12 @@ fn sign_against(bytes: &[u8]) -> Result<Signature, SignerError> {
             stream.read_exact(&mut [0; 100]).unwrap();
             stream.write_all(bytes).unwrap();
         });
-        AgentKey { agent, public }.sign_hash(&Hash::ZERO)
+        AgentKey {
+            agent,
+            public,
+            is_certified: false,
+        }
+        .sign_hash(&Hash::ZERO)
     })
 }
 
@@ -72,7 +78,14 @@ fn a_silent_agent_times_out_also_when_its_backlog_is_full() {
 fn no_key_signs_a_hash_as_a_handshake() {
     let dir = tempfile::tempdir().unwrap();
     let (agent, public) = (SshAgent::at(dir.path().join("agent")), secret().public());
-    for key in [&AgentKey { agent, public } as &dyn KeySigner, &secret()] {
+    for key in [
+        &AgentKey {
+            agent,
+            public,
+            is_certified: false,
+        } as &dyn KeySigner,
+        &secret(),
+    ] {
         for message in [&[b' '; 32][..], &[b' '; 63], &[0; 130]] {
             assert_eq!(
                 key.sign_handshake(message).unwrap_err().kind(),
@@ -80,6 +93,87 @@ fn no_key_signs_a_hash_as_a_handshake() {
             );
         }
     }
+}
+
+/// An agent that refuses every signature, and counts the requests for one.
+struct Refusing {
+    agent: SshAgent,
+    asked: Arc<AtomicUsize>,
+    is_locked: Arc<AtomicBool>,
+    _dir: tempfile::TempDir,
+}
+
+impl Refusing {
+    fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let agent = SshAgent::at(dir.path().join("agent"));
+        let (asked, is_locked) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+        let (listener, count, locked) = (
+            UnixListener::bind(&agent.socket).unwrap(),
+            asked.clone(),
+            is_locked.clone(),
+        );
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let mut length = [0; 4];
+                stream.read_exact(&mut length).unwrap();
+                let mut request = vec![0; u32::from_be_bytes(length) as usize];
+                stream.read_exact(&mut request).unwrap();
+                let key = blob(KEY_TYPE, secret().public().as_bytes());
+                let response = match request[0] {
+                    REQUEST_IDENTITIES if locked.load(SeqCst) => vec![IDENTITIES_ANSWER, 0, 0, 0, 0],
+                    REQUEST_IDENTITIES => [vec![IDENTITIES_ANSWER, 0, 0, 0, 1], key, string(b"")].concat(),
+                    _ => {
+                        count.fetch_add(1, SeqCst);
+                        vec![FAILURE]
+                    }
+                };
+                stream.write_all(&string(&response)).unwrap();
+            }
+        });
+        Self {
+            agent,
+            asked,
+            is_locked,
+            _dir: dir,
+        }
+    }
+}
+
+#[test]
+fn one_of_many_handshakes_reaches_an_agent_that_declines() {
+    let refusing = Refusing::start();
+    let key = refusing.agent.key(secret().public()).unwrap();
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| {
+                assert_eq!(
+                    key.sign_handshake(&[b' '; 130]).unwrap_err().kind(),
+                    SignerErrorKind::Refused
+                );
+            });
+        }
+    });
+    assert_eq!(refusing.asked.load(SeqCst), 1);
+    // By default, each transaction is a decision of its own.
+    key.sign_hash(&Hash::ZERO).unwrap_err();
+    assert_eq!((refusing.asked.load(SeqCst), refusing.agent.final_refusal()), (2, None));
+}
+
+#[test]
+fn a_refusal_is_final_for_all_keys_unless_the_agent_was_locked() {
+    let refusing = Refusing::start();
+    let agent = refusing.agent.clone().with_final_refusal();
+    let [first, second] = [(); 2].map(|()| agent.key(secret().public()).unwrap());
+    refusing.is_locked.store(true, SeqCst);
+    first.sign_hash(&Hash::ZERO).unwrap_err();
+    assert_eq!(agent.final_refusal(), None);
+    refusing.is_locked.store(false, SeqCst);
+    let declined = first.sign_hash(&Hash::ZERO).err();
+    agent.failure.lock().unwrap().as_mut().unwrap().0 -= PAUSE;
+    assert_eq!(second.sign_hash(&Hash::ZERO).err(), declined);
+    assert_eq!(second.sign_handshake(&[b' '; 130]).err(), declined);
+    assert_eq!((refusing.asked.load(SeqCst), agent.final_refusal()), (2, declined));
 }
 
 proptest! {
@@ -93,8 +187,9 @@ proptest! {
         let mut expected = Vec::new();
         for (key, key_type, comment) in keys {
             response.extend([blob(key_type.as_bytes(), &key), string(comment.as_bytes())].concat());
+            let blob = [string(key_type.as_bytes()), string(&key)].concat();
             let key = (key_type == "ssh-ed25519").then_some(PublicKey::from_bytes(key));
-            expected.push(AgentIdentity { key, key_type, comment });
+            expected.push(AgentIdentity { key, key_type, comment, blob });
         }
         prop_assert_eq!(parse_identities(&response), Some(expected));
         prop_assert_eq!(parse_identities(&response[..index.index(response.len())]), None);

@@ -34,7 +34,8 @@ pub(crate) enum KeyCommand {
     /// List the keys in the ssh-agent that SSH_AUTH_SOCK names.
     ///
     /// Write agent:KEY in place of a member's or administrator's key file to sign with one of them. KEY is the 64 hex
-    /// digits listed here, or a public key file such as id_ed25519.pub. Only keys of the type ssh-ed25519 are usable.
+    /// digits listed here, or a public key file such as id_ed25519.pub. Only keys of the type ssh-ed25519, and
+    /// their certificates, are usable.
     Agent,
 }
 
@@ -65,6 +66,11 @@ impl KeyCommand {
 
 impl Generate {
     fn run(&self, output: Output) -> Result<(), CliError> {
+        if key_file::redact::has_key(&self.file.to_string_lossy()) {
+            return Err(CliError::usage(
+                "expected the path of the key file to create, not a key",
+            ));
+        }
         let passphrase = self.encrypt.then(passphrase::new_passphrase).transpose()?;
         let key = SecretKey::generate()?;
         key_file::write(&self.file, &key, passphrase.as_deref().map(String::as_str))?;

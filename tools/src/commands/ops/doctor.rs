@@ -110,7 +110,8 @@ impl DiagnosisStatus {
 
 impl Doctor {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let diagnoses = self.run_checks(global, self.passphrase.read(!output.is_json())?.as_deref())?;
+        output.warn_all(self.passphrase.warning());
+        let diagnoses = self.run_checks(global, self.passphrase.read(false)?.as_deref())?;
         let failed = diagnoses
             .iter()
             .filter(|diagnosis| diagnosis.status == DiagnosisStatus::Failed)

@@ -17,6 +17,7 @@ use self::sample::{NodeSampler, TopView};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
 use crate::output::Output;
+use crate::session::keys::until_declined;
 use crate::session::{Session, runtime};
 
 /// How often the nodes are polled.
@@ -49,7 +50,7 @@ impl Top {
         let runtime = runtime()?;
         let (sender, mut views) = mpsc::channel(1);
         runtime.spawn(async move {
-            let polled = poll_nodes(&session, &sender).await;
+            let polled = until_declined(poll_nodes(&session, &sender)).await;
             if let Err(error) = polled {
                 let _gone = sender.send(Err(error)).await;
             }

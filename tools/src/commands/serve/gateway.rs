@@ -24,7 +24,7 @@ use crate::commands::devnet::shards::{http_urls, shard_dirs};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_duration, to_json};
-use crate::session::keys::{connect_key, load_signer};
+use crate::session::keys::{connect_key, load_signer, outlive_refusals};
 use crate::session::ledgers::DEVELOPMENT_NAME;
 use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, SUBMIT_TIMEOUT, Session, genesis_of};
 
@@ -171,6 +171,7 @@ impl Gateway {
 
 /// Opens keys as `--key` does.
 fn connector(global: &GlobalArgs, genesis: Genesis) -> Result<Connect, CliError> {
+    outlive_refusals();
     let (connection_key, global) = (connect_key(global)?, global.clone());
     let open = move |key: &str| -> Result<Box<dyn Planner>, CliError> {
         let key = load_signer(&global, key.as_ref())?;

@@ -30,6 +30,7 @@ fn a_failing_agent_is_named_and_nothing_is_sent() {
     the_real_agent_cannot_sign(&net);
     a_mock_agent_answers_badly(&net);
     the_agent_fails_half_way(&net);
+    a_declined_prompt_is_the_last_and_ends_the_command(&net);
     net.ok("key generate agent:file.key");
     net.ok("key show agent:file.key");
     net.ok(CONNECTED_PUT);
@@ -112,6 +113,19 @@ fn the_agent_fails_half_way(net: &AgentNetwork) {
             net.ok(&format!("history {key}"))["entries"].as_array().unwrap().len(),
             1
         );
+    }
+}
+
+fn a_declined_prompt_is_the_last_and_ends_the_command(net: &AgentNetwork) {
+    for line in [PUT, "relay", "watch", "mirror ledger.db --follow"] {
+        let asked = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&asked);
+        let socket = mock(net, "declining", move |frame| {
+            count.fetch_add(1, Ordering::Relaxed);
+            *frame = vec![0, 0, 0, 1, FAILURE];
+        });
+        said(&mut through(net, &socket, line)).complains(1, "agent_refused");
+        assert_eq!(asked.load(Ordering::Relaxed), 1, "{line}");
     }
 }
 

@@ -67,12 +67,13 @@ impl Restore {
             CliError::general("config", error)
                 .hint("nothing was created; give other settings with --settings, or pass --default-settings")
         })?;
+        output.warn_all(self.passphrase.warning());
         let options = InitOptions {
             dir: self.dir.clone(),
             name,
             address: self.address.clone(),
             listen,
-            passphrase: self.passphrase.read(!output.is_json())?,
+            passphrase: self.passphrase.read(false)?,
         };
         let progress = Progress::new(output, "bytes", 0);
         let restored = restore_with(&self.backup, &self.genesis, &options, &config, &mut |done, total| {

@@ -158,6 +158,10 @@ fn key_setting(argument: &Path, file: &ConfigFile) -> Result<String, CliError> {
     if let Some(key) = agent_public_key(argument) {
         return Ok(format!("{AGENT_PREFIX}{}", key?));
     }
+    if argument.exists() && !argument.is_file() {
+        return Err(CliError::usage("--key is not a regular file")
+            .hint("the gateway opens this path later, so a pipe does not work; give a key file, or agent:KEY"));
+    }
     if !key_file::is_encrypted(argument)? {
         key_file::read(argument, None)?;
     }
