@@ -21,6 +21,7 @@ use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::ValueEnum;
+use quipu_crypto::key_file::redact;
 use quipu_records::InputDiagnostics;
 use serde_json::{Value, json};
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -178,6 +179,11 @@ impl Output {
         if failure.exit == ExitKind::Quiet {
             self.flush_warnings();
         } else {
+            // Any error may quote an argument or a line that is a secret key by mistake.
+            let failure = &failure
+                .clone()
+                .with_message(redact::keys(&failure.message))
+                .hint(redact::keys(&failure.hint));
             let object = WARNINGS.lock().add_to(&error_object(failure)).into_owned();
             let mut err = io::stderr().lock();
             // If this write fails, the exit code still reports the error.

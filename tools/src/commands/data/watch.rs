@@ -17,6 +17,7 @@ use crate::rpc::block::{block_line, detailed_json, transaction_lines};
 use crate::rpc::origin::fetch::OriginFetcher;
 use crate::rpc::shards::warn_of_one_shard;
 use crate::session::Session;
+use crate::session::keys::until_declined;
 
 /// Default time to keep retrying while no node responds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -57,7 +58,7 @@ impl Watch {
         }
         session.run(async {
             warn_of_one_shard(&session, global, output, "this stream").await;
-            self.follow(&session, retry_timeout, output).await
+            until_declined(self.follow(&session, retry_timeout, output)).await
         })
     }
 
