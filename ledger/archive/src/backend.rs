@@ -64,6 +64,31 @@ pub trait Backend: fmt::Display + Send + Sync {
     /// # Errors
     /// If the storage fails.
     fn delete(&self, name: &str) -> io::Result<()>;
+
+    /// Like [`Self::delete`], and also deletes every version that the storage keeps of the file.
+    ///
+    /// # Errors
+    /// If a version may remain. The kind is [`io::ErrorKind::PermissionDenied`] if the storage refuses.
+    fn erase(&self, name: &str) -> io::Result<()> {
+        self.delete(name)
+    }
+
+    /// Lists the names that start with `prefix` and of which the storage keeps versions, including those of deleted
+    /// files. A name may be repeated.
+    ///
+    /// # Errors
+    /// As [`Self::erase`].
+    fn list_versioned(&self, _prefix: &str) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
+    /// Whether the place exists. A prefix in S3 does only while it has an object.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    fn exists(&self) -> io::Result<bool> {
+        Ok(true)
+    }
 }
 
 /// A segment that a writer is storing.

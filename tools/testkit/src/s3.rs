@@ -101,6 +101,40 @@ impl S3Server {
         ]
     }
 
+    /// Sends a signed request with `curl`, and returns the answer. `target` follows the bucket's URL. Its query must be
+    /// sorted and percent-encoded, and each parameter needs an `=`.
+    ///
+    /// # Panics
+    /// If the request fails.
+    #[track_caller]
+    pub fn request(&self, method: &str, target: &str, body: &str) -> String {
+        let mut curl = Command::new("curl");
+        curl.args(["-qsSf", "--noproxy", "*", "--aws-sigv4", "aws:amz:us-east-1:s3"]);
+        curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
+        curl.args(["-H", "Content-Type: application/xml", "-X", method, "-d", body]);
+        curl.args(["-u", &format!("{}:{}", Self::KEY_ID, Self::SECRET)]);
+        match curl
+            .arg(format!("{}/{}{target}", self.endpoint(), Self::BUCKET))
+            .output()
+        {
+            Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).into_owned(),
+            failed => panic!("{method} {target}: {failed:?}"),
+        }
+    }
+
+    /// Sets the bucket's versioning to `Enabled` or `Suspended`.
+    pub fn set_versioning(&self, status: &str) {
+        let body = format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>");
+        self.request("PUT", "?versioning=", &body);
+    }
+
+    /// The number of versions and delete markers whose keys start with the percent-encoded `prefix`, up to 1,000.
+    #[must_use]
+    pub fn count_versions(&self, prefix: &str) -> usize {
+        let listing = self.request("GET", &format!("?prefix={prefix}&versions="), "");
+        listing.matches("<VersionId>").count()
+    }
+
     /// Freezes the server. Connections still open, but get no answer.
     pub fn pause(&self) {
         self.process.pause();

@@ -119,6 +119,10 @@ impl Backend for Directory {
         let name = name.to_owned();
         self.step(move |dir| fs::remove_file(dir.join(name)).and_then(|()| sync_dir_if_possible(dir)))
     }
+
+    fn exists(&self) -> io::Result<bool> {
+        self.step(Path::try_exists)
+    }
 }
 
 impl fmt::Display for Directory {

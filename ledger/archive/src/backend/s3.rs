@@ -4,8 +4,10 @@ mod failure;
 mod http;
 mod listing;
 mod range;
+mod request;
 mod settings;
 mod upload;
+mod versions;
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read};
@@ -53,6 +55,11 @@ pub(super) fn parse_location(path: &str) -> Result<Location, ArchiveError> {
     Ok(Location::S3 { bucket, prefix })
 }
 
+/// Whether a listing must be given up after its page `number`, when it has `listed` entries and continues at `token`.
+const fn is_endless(number: usize, listed: usize, token: &str) -> bool {
+    number.saturating_sub(SPARE_PAGES).saturating_mul(FILES_PER_PAGE) > listed || token.len() > MAX_TOKEN_BYTES
+}
+
 pub(super) struct S3 {
     /// A client that sends a checksum with each upload, as Object Lock requires.
     store: AmazonS3,
@@ -92,6 +99,19 @@ impl S3 {
 
     fn path(&self, name: &str) -> io::Result<Path> {
         Path::parse(format!("{}{name}", self.folder)).map_err(io::Error::other)
+    }
+
+    /// The name of the file with this key, if it is directly in the folder.
+    fn name_of<'k>(&self, key: &'k str) -> Option<&'k str> {
+        // Some tools create an empty object for each folder, including the archive's own.
+        let name = key.strip_prefix(&self.folder)?;
+        (!name.is_empty() && !name.contains('/')).then_some(name)
+    }
+
+    fn page(&self, prefix: &str, mut options: PaginatedListOptions) -> io::Result<Page> {
+        options.extensions.insert(Expected::Listing);
+        let mut listed = self.wait("list the files", self.store.list_paginated(Some(prefix), options))?;
+        Ok(listed.result.extensions.remove().ok_or(ErrorKind::InvalidData)?)
     }
 
     /// Runs a request. `action` names it in an error.
@@ -143,26 +163,21 @@ impl Backend for S3 {
     fn list(&self, prefix: &str) -> io::Result<Vec<StoredObject>> {
         let (prefix, mut objects, mut page_token) = (format!("{}{prefix}", self.folder), Vec::new(), None);
         for number in 0_usize.. {
-            let mut options = PaginatedListOptions {
+            let options = PaginatedListOptions {
                 delimiter: Some("/".into()),
                 page_token: page_token.clone(),
                 ..PaginatedListOptions::default()
             };
-            options.extensions.insert(Expected::Listing);
-            let mut listed = self.wait("list the files", self.store.list_paginated(Some(&prefix), options))?;
-            let page: Page = listed.result.extensions.remove().ok_or(ErrorKind::InvalidData)?;
+            let page = self.page(&prefix, options)?;
             for object in page.contents {
-                // Some tools create an empty object for each folder, including the archive's own.
-                let name = object.key.strip_prefix(&self.folder);
-                if let Some(name) = name.filter(|name| !name.is_empty() && !name.contains('/')) {
+                if let Some(name) = self.name_of(&object.key) {
                     add_listed(&mut objects, name.to_owned(), object.size)?;
                 }
             }
             let Some(next) = page.next_continuation_token else {
                 return Ok(objects);
             };
-            let is_slow = number.saturating_sub(SPARE_PAGES).saturating_mul(FILES_PER_PAGE) > objects.len();
-            if is_slow || next.len() > MAX_TOKEN_BYTES || page_token.as_ref() == Some(&next) {
+            if is_endless(number, objects.len(), &next) || page_token.as_ref() == Some(&next) {
                 break;
             }
             page_token = Some(next);
@@ -189,6 +204,23 @@ impl Backend for S3 {
 
     fn delete(&self, name: &str) -> io::Result<()> {
         self.wait(&format!("delete {name}"), self.store.delete(&self.path(name)?))
+    }
+
+    fn erase(&self, name: &str) -> io::Result<()> {
+        self.erase_versions(name)
+    }
+
+    fn list_versioned(&self, prefix: &str) -> io::Result<Vec<String>> {
+        Ok(self.versions(prefix)?.into_iter().map(|version| version.name).collect())
+    }
+
+    fn exists(&self) -> io::Result<bool> {
+        let options = PaginatedListOptions {
+            max_keys: Some(1),
+            ..PaginatedListOptions::default()
+        };
+        let page = self.page(&self.folder, options)?;
+        Ok(self.folder.is_empty() || !page.contents.is_empty() || page.next_continuation_token.is_some())
     }
 }
 

@@ -25,6 +25,7 @@ mod round_trip;
 mod s3;
 mod s3_answers;
 mod s3_faults;
+mod s3_versions;
 mod storage_faults;
 mod streaming;
 mod writers;

@@ -19,7 +19,7 @@ fn place(prefix: &str) -> String {
     format!("s3://{}/{prefix}", S3Server::BUCKET)
 }
 
-fn open(endpoint: &str, prefix: &str) -> Arc<dyn Backend> {
+pub fn open(endpoint: &str, prefix: &str) -> Arc<dyn Backend> {
     connect(&place(prefix), settings(endpoint, S3Server::KEY_ID, S3Server::SECRET))
 }
 
@@ -46,6 +46,7 @@ fn an_archive_works_on_a_real_server() {
     a_paused_server_times_out(&server, &chain);
     a_listing_has_several_pages(&server);
     a_multipart_upload_is_all_or_nothing(&server);
+    crate::s3_versions::an_erasure_leaves_no_version(&server);
 }
 
 fn round_trips_under_odd_prefixes(server: &S3Server, chain: &Chain) {

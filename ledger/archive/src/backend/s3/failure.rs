@@ -96,7 +96,7 @@ impl Failure {
         let kind = match (number, code) {
             _ if is_transient => ErrorKind::Other,
             // A missing bucket, or a proxy's 404, must not pass for a missing file.
-            (404, Some("NoSuchKey")) => ErrorKind::NotFound,
+            (404, Some("NoSuchKey" | "NoSuchVersion")) => ErrorKind::NotFound,
             (_, Some("NoSuchUpload")) => UPLOAD_ENDED,
             (400 | 501, _) => BAD_REQUEST,
             (401 | 403, _) => ErrorKind::PermissionDenied,

@@ -11,14 +11,17 @@ use object_store::client::{
 use object_store::{ClientOptions, GetRange};
 use reqwest::{Method, Url};
 
-use super::failure::{EMPTY_RANGE, Failure, error_code};
+use super::failure::{EMPTY_RANGE, Failure, error_code, root_cause};
 use super::listing::Page;
 use super::range;
+use super::request::{Answer, Replacement};
 
 /// The maximum size of a range or a page of a listing. The largest range that is requested is a segment's index.
 const MAX_DOWNLOAD_BYTES: usize = 40 * 1024 * 1024;
 /// The maximum size of any other answer. `object_store` panics on an upload id that does not fit into a URL.
 const MAX_ANSWER_BYTES: usize = 16 * 1024;
+/// What `object_store` gets to parse if the caller gets the real answer as an extension.
+const EMPTY_LISTING: &[u8] = b"<ListBucketResult/>";
 
 /// An extension of a request that says what its answer must contain.
 #[derive(Clone)]
@@ -26,6 +29,8 @@ pub(super) enum Expected {
     Range(GetRange),
     /// The caller gets the [`Page`] as an extension of the result.
     Listing,
+    /// Another request is sent instead, and the caller gets its [`Answer`] as an extension of the result.
+    Replaced(Replacement),
 }
 
 #[derive(Debug)]
@@ -55,7 +60,11 @@ impl HttpService for Service {
 }
 
 impl Service {
-    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+    async fn exchange(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if let Some(Expected::Replaced(replacement)) = request.extensions().get::<Expected>().cloned() {
+            let replaced = replacement.apply(&mut request).await;
+            replaced.map_err(|error| Failure::permanent(ErrorKind::Other, root_cause(&*error)))?;
+        }
         let url = Url::parse(&request.uri().to_string());
         let url = url.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))?;
         let server = url.origin().ascii_serialization();
@@ -100,7 +109,12 @@ impl Service {
                 .ok_or_else(|| Failure::permanent(EMPTY_RANGE, format!("{server} sent no bytes"))),
             Some(Expected::Listing) => {
                 head.extensions.insert(Page::parse(&bytes).map_err(unexpected)?);
-                Ok(HttpResponse::from_parts(head, b"<ListBucketResult/>".to_vec().into()))
+                Ok(HttpResponse::from_parts(head, EMPTY_LISTING.to_vec().into()))
+            }
+            Some(Expected::Replaced(_)) => {
+                let (headers, body) = (head.headers.clone(), bytes);
+                head.extensions.insert(Answer { headers, body });
+                Ok(HttpResponse::from_parts(head, EMPTY_LISTING.to_vec().into()))
             }
             None => Ok(HttpResponse::from_parts(head, bytes.into())),
         }

@@ -2,6 +2,7 @@
 //! valid path, ignores `IsTruncated`, and takes any XML or HTML document for an empty bucket.
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 #[derive(Deserialize)]
 enum Document {
@@ -26,15 +27,18 @@ pub(super) struct Entry {
     pub(super) size: u64,
 }
 
+pub(super) fn parse_xml<T: DeserializeOwned>(body: &[u8]) -> Option<T> {
+    // A key can contain the null character, which XML cannot.
+    let text = String::from_utf8_lossy(body).into_owned();
+    let text = ["&#0;", "&#x0;", "&#x00;"]
+        .iter()
+        .fold(text, |text, null| text.replace(null, "\u{fffd}"));
+    quick_xml::de::from_str(&text).ok()
+}
+
 impl Page {
     pub(super) fn parse(body: &[u8]) -> Result<Self, &'static str> {
-        // A key can contain the null character, which XML cannot.
-        let text = String::from_utf8_lossy(body).into_owned();
-        let text = ["&#0;", "&#x0;", "&#x00;"]
-            .iter()
-            .fold(text, |text, null| text.replace(null, "\u{fffd}"));
-        let Document::ListBucketResult(mut page) =
-            quick_xml::de::from_str(&text).map_err(|_| "it is not a complete listing of a bucket")?;
+        let Document::ListBucketResult(mut page) = parse_xml(body).ok_or("it is not a complete listing of a bucket")?;
         page.next_continuation_token
             .take_if(|token| token.is_empty() || page.is_truncated == Some(false));
         if page.is_truncated == Some(true) && page.next_continuation_token.is_none() {
