@@ -34,6 +34,7 @@ mod chain;
 mod error;
 mod identity;
 mod opening;
+mod publish;
 mod read;
 mod records;
 mod sync;

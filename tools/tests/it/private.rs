@@ -39,6 +39,8 @@ fn check_lifecycle(test: &Consortium) {
     sync("city", "--vault @city --from @shared");
     test.assert_reads("city", "price --vault @city");
     test.assert_fails("city", &format!("get {earlier}"), 4, "not_in_vault");
+    test.assert_fails("acme", "erase prize", 4, "not_found");
+    test.run("get .access/prize --namespace deals").expect(4);
     let vaults = || ["shared", "bank", "city", "stale"].map(|vault| test.files(vault));
     assert_eq!(vaults().map(|files| files.len()), [7, 3, 1, 3]);
     for (name, file) in vaults().iter().flatten() {
@@ -148,6 +150,20 @@ fn a_changed_swapped_or_truncated_file_gives_no_output_and_sync_repairs_it() {
     assert!(repaired.err.contains("checked 0 of 2 keys"), "{}", repaired.err);
     assert!(test.files("shared") == test.files("backup"));
 
+    // An earlier version is repaired from a backup, or by its owner.
+    let at = text(&old["height"]);
+    for (name, repair) in [
+        ("bank", "sync --from backup".to_owned()),
+        ("acme", format!("share price --with bank --at {at}")),
+    ] {
+        test.write(&test.file_of(&old, "bank"), "damaged");
+        let report = test.private("bank", "sync").expect(0).json();
+        assert_eq!(report["damaged_earlier"], json!(["price"]));
+        test.private(name, &repair).expect(0);
+        test.private("bank", &format!("get price --at {at} --out {name}.copy"))
+            .expect(0);
+    }
+
     // The file matches the hash in the chain, but its first line names another key.
     let other_path = test.file_of(&other, "bank");
     test.ok(&format!("tx put price {} --namespace deals", text(&other["hash"])));
@@ -181,11 +197,11 @@ fn plain_writes_cannot_replace_a_recipient_take_a_key_or_undo_an_erasure() {
         ("bank", &format!("put price {hash}"), "value"),
         ("acme", &format!("put gone {hash}"), "value"),
         ("acme", &format!("put new {hash}"), "value"),
-        ("acme", "put price 412.50", "value"),
         ("acme", "delete price", "value"),
     ] {
         refused_by(send(sender, line), &format!("private-{rule}"));
     }
+    send("acme", "put price 412.50").fails(6, "plain_value");
     // Those records were well formed.
     send("acme", &access("price", "acme", false)).expect(0);
     // A reader without a recipient does not block new versions.

@@ -9,6 +9,10 @@ use crate::{ProofError, ReadError, WriteError};
 
 pub(super) type Result<T, E = PrivateError> = std::result::Result<T, E>;
 
+/// How to replace a missing or damaged file.
+pub(super) const REPAIR: &str = "run `quipu private sync --from` with a vault that has an intact one, or, if the key is \
+    another organisation's, ask it to run `quipu private share` for you, with --at for an earlier version";
+
 /// Why a call on private values failed. It never holds a value or a secret key, and is displayed with control
 /// characters escaped.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +29,9 @@ pub enum PrivateError {
          lost, run `quipu private init --rotate`", shown(.0))]
     WrongIdentity(String),
     /// The namespace cannot hold private values, for the given reason.
-    #[error("namespace '{0}' cannot hold private values: {1}; run `quipu private init` with a new namespace")]
+    #[error(
+        "namespace '{0}' cannot hold private values: {1}; check its name and the network, or run `quipu private init` with a new namespace"
+    )]
     NotPrivate(Namespace, &'static str),
     /// The writer's key is not in the membership.
     #[error("the signing key is not a member's; use the key of a member of your organisation")]
@@ -49,10 +55,7 @@ pub enum PrivateError {
     #[error("your signing key's organisation is not a reader of '{}'; ask the owner to share it", shown(.0))]
     NotAReader(String),
     /// The vault lacks the caller's file of this key's version.
-    #[error(
-        "the vault lacks your file of '{}'; check its location, sync from the owner's vault, or have the key shared again",
-        shown(.0)
-    )]
+    #[error("the vault lacks your file of '{}'; check its location, {REPAIR}", shown(.0))]
     NotInVault(String),
     /// The records of this key are not as the call expected, because of a concurrent write or a stale node.
     #[error("the records of '{}' have changed meanwhile; try again", shown(.0))]

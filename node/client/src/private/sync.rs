@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::error::{PrivateError, Result};
 use super::opening::{HEX_DIGITS, QualifiedKey, is_hash};
 use super::records::{ACCESS_PREFIX, decode_hash};
-use super::vault::defer_denial;
+use super::vault::Denials;
 use super::{Access, Identity, PrivateNamespace, Vault};
 use crate::Writer;
 
@@ -30,6 +30,8 @@ pub struct SyncReport {
     pub missing: Vec<String>,
     /// Likewise, the keys whose current file does not decrypt or does not match the chain.
     pub damaged: Vec<String>,
+    /// Likewise, the keys with such a file of another version.
+    pub damaged_earlier: Vec<String>,
 }
 
 /// The names in a vault, including temporary ones, grouped by key.
@@ -39,13 +41,18 @@ struct Files(HashMap<String, BTreeSet<String>>);
 impl Files {
     async fn list(vault: Option<&Vault>) -> Result<Self> {
         let mut files = Self::default();
-        let Some(vault) = vault else { return Ok(files) };
-        for name in vault.list(String::new()).await? {
-            if let Some(prefix) = name.strip_prefix(TEMPORARY_PREFIX).unwrap_or(&name).get(..HEX_DIGITS) {
-                files.0.entry(prefix.to_owned()).or_default().insert(name);
-            }
+        if let Some(vault) = vault {
+            files.add(vault.list(String::new()).await?);
         }
         Ok(files)
+    }
+
+    fn add(&mut self, names: Vec<String>) {
+        for name in names {
+            if let Some(prefix) = name.strip_prefix(TEMPORARY_PREFIX).unwrap_or(&name).get(..HEX_DIGITS) {
+                self.0.entry(prefix.to_owned()).or_default().insert(name);
+            }
+        }
     }
 
     fn take(&mut self, key: &QualifiedKey) -> BTreeSet<String> {
@@ -63,31 +70,61 @@ struct SyncRun<'a> {
 
 impl PrivateNamespace {
     /// Deletes the files of erased keys, copies this organisation's valid files of other keys from the vault `from`, and
-    /// checks the current values. It deletes no other file, because a put may still be on its way. `progress` gets the
+    /// checks its files. It deletes no other file, because a put may still be on its way. `progress` gets the
     /// number of keys that are done, and their total. Keys and file names are held in memory.
     ///
     /// # Errors
     /// If a read or a vault fails. Deletions come first, so a wrong identity or a failure of `from` does not stop them.
+    /// Without `from`, a missing directory is an error.
     pub async fn sync(
         &self,
         vault: &Vault,
         identity: &Identity,
         from: Option<&Vault>,
+        progress: impl FnMut(usize, usize) + Send,
+    ) -> Result<SyncReport> {
+        self.sync_with(vault, Some(identity), from, progress).await
+    }
+
+    /// Only the deletions of [`Self::sync`], which need no identity.
+    ///
+    /// # Errors
+    /// As [`Self::sync`].
+    pub async fn delete_erased(&self, vault: &Vault, progress: impl FnMut(usize, usize) + Send) -> Result<SyncReport> {
+        self.sync_with(vault, None, None, progress).await
+    }
+
+    async fn sync_with(
+        &self,
+        vault: &Vault,
+        identity: Option<&Identity>,
+        from: Option<&Vault>,
         mut progress: impl FnMut(usize, usize) + Send,
     ) -> Result<SyncReport> {
         self.check().await?;
-        let (erased, readable) = self.scan_keys().await?;
+        if from.is_none() {
+            vault.require_directory().await?;
+        }
+        let (erased, mut readable) = self.scan_keys().await?;
+        readable.retain(|_| identity.is_some());
         let (total, mut done) = (erased.len().saturating_add(readable.len()), 0..);
         let mut advance = || progress(done.next().unwrap_or(total), total);
         advance();
         let (mut report, mut own) = (SyncReport::default(), Files::list(Some(vault)).await?);
-        let deletions = stream::iter(erased).map(|key| vault.delete(Vec::from_iter(own.take(&key))));
-        let (mut deletions, mut denied) = (deletions.buffer_unordered(CONCURRENCY), Ok(()));
+        let denials = Denials::default();
+        if !erased.is_empty() {
+            own.add(vault.list_versioned(String::new(), &denials).await?);
+        }
+        let deletions = stream::iter(erased).map(|key| vault.delete(own.take(&key), &denials));
+        let mut deletions = deletions.buffer_unordered(CONCURRENCY);
         while let Some(deleted) = deletions.next().await {
-            report.deleted = report.deleted.saturating_add(defer_denial(deleted, &mut denied)?);
+            report.deleted = report.deleted.saturating_add(deleted?);
             advance();
         }
         drop(deletions);
+        let Some(identity) = identity else {
+            return denials.finish(report);
+        };
         match self.check_identity(identity).await {
             Err(PrivateError::NoRecipient(_)) => {}
             checked => checked?,
@@ -103,15 +140,16 @@ impl PrivateNamespace {
             stream::iter(readable).map(|(key, hash)| run.sync_key(own.take(&key), offered.take(&key), key, hash));
         let mut checks = checks.buffered(CONCURRENCY);
         while let Some(part) = checks.next().await {
-            let part = defer_denial(part, &mut denied)?;
+            let part = denials.defer(part)?;
             report.checked = report.checked.saturating_add(part.checked);
             report.copied = report.copied.saturating_add(part.copied);
             report.deleted = report.deleted.saturating_add(part.deleted);
             report.missing.extend(part.missing);
             report.damaged.extend(part.damaged);
+            report.damaged_earlier.extend(part.damaged_earlier);
             advance();
         }
-        denied.map(|()| report)
+        denials.finish(report)
     }
 
     /// The erased keys, and the keys that this organisation may read with their current hashes. It skips malformed
@@ -144,7 +182,7 @@ impl PrivateNamespace {
 }
 
 impl SyncRun<'_> {
-    /// Checks one key's current version, and copies what `offered` can add to or repair in `own`.
+    /// Checks this organisation's files of one key, and copies what `offered` can add to or repair in `own`.
     async fn sync_key(
         &self,
         own: BTreeSet<String>,
@@ -153,41 +191,46 @@ impl SyncRun<'_> {
         current: String,
     ) -> Result<SyncReport> {
         let (reader, mut report) = (self.namespace.organisation(), SyncReport::default());
-        let loaded = if own.contains(&key.file_name(&current, reader)) {
-            self.vault.load(&key, &current, reader, self.identity).await.map(drop)
-        } else {
-            Err(PrivateError::NotInVault(key.key.clone()))
-        };
-        let mut fault = match loaded {
-            Err(PrivateError::NotInVault(_)) => Some(&mut report.missing),
-            Err(PrivateError::Mismatch(_)) => Some(&mut report.damaged),
-            loaded => loaded.map(|()| None)?,
-        };
-        for name in offered {
+        let mut names = &own | &offered;
+        names.insert(key.file_name(&current, reader));
+        for name in names {
             let hash = name.split('.').nth(1).unwrap_or_default();
-            let is_current = hash == current;
-            let is_needed = if is_current {
-                fault.is_some()
-            } else {
-                !own.contains(&name)
-            };
-            let is_ours = is_hash(hash) && name == key.file_name(hash, reader);
-            let Some(from) = self.from.filter(|_| is_needed && is_ours) else {
+            if !is_hash(hash) || name != key.file_name(hash, reader) {
                 continue;
+            }
+            let fault = match self.load(own.contains(&name).then_some(self.vault), &key, hash).await {
+                Ok(_) => continue,
+                Err(PrivateError::NotInVault(_)) => (hash == current).then_some(&mut report.missing),
+                Err(PrivateError::Mismatch(_)) if hash == current => Some(&mut report.damaged),
+                Err(PrivateError::Mismatch(_)) => Some(&mut report.damaged_earlier),
+                Err(error) => return Err(error),
             };
-            let (_, file) = match from.load(&key, hash, reader, self.identity).await {
-                Err(PrivateError::NotInVault(_) | PrivateError::Mismatch(_)) => continue,
-                loaded => loaded?,
-            };
-            self.vault.write(name, file).await?;
-            (report.copied, fault) = (report.copied.saturating_add(1), fault.filter(|_| !is_current));
+            let from = self.from.filter(|_| offered.contains(&name));
+            match (self.load(from, &key, hash).await, fault) {
+                (Err(PrivateError::NotInVault(_) | PrivateError::Mismatch(_)), Some(keys)) => {
+                    *keys = vec![key.key.clone()];
+                }
+                (Err(PrivateError::NotInVault(_) | PrivateError::Mismatch(_)), None) => {}
+                (loaded, _) => {
+                    self.vault.write(name.clone(), loaded?).await?;
+                    report.copied = report.copied.saturating_add(1);
+                }
+            }
         }
-        if (fault.is_some() || report.copied > 0) && self.seems_erased(&key.key).await? {
+        if report != SyncReport::default() && self.seems_erased(&key.key).await? {
+            (report.missing, report.damaged, report.damaged_earlier) = Default::default();
             report.deleted = self.namespace.finish_erase(self.vault, &key.key).await?;
-        } else if let Some(keys) = fault {
-            keys.push(key.key);
         }
         Ok(SyncReport { checked: 1, ..report })
+    }
+
+    /// This organisation's valid file of one version. `vault` is `None` if its listing lacks the file.
+    async fn load(&self, vault: Option<&Vault>, key: &QualifiedKey, hash: &str) -> Result<Vec<u8>> {
+        let vault = vault.ok_or_else(|| PrivateError::NotInVault(key.key.clone()))?;
+        Ok(vault
+            .load(key, hash, self.namespace.organisation(), self.identity)
+            .await?
+            .1)
     }
 
     /// Whether a node says that the key was erased after the scan. A proof for every key would be too slow.

@@ -1,14 +1,16 @@
 //! The storage of encrypted openings. All its I/O and encryption runs on Tokio's blocking threads.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quipu_archive::{Backend, Location, S3Credentials, S3Settings, TEMPORARY_PREFIX};
 
 use super::MAX_VALUE_BYTES;
-use super::error::{PrivateError, Result};
+use super::error::{PrivateError, REPAIR, Result};
 use super::identity::{Identity, Recipient, SECRET_PREFIX};
 use super::opening::{Opening, QualifiedKey, sha256};
 
@@ -56,11 +58,30 @@ impl Vault {
         }
     }
 
-    /// Whether the directory given to [`Self::open`] is missing. Such a vault counts as empty, and a put creates it.
+    /// Whether the directory given to [`Self::open`] is missing. Only storing a file creates it.
     /// This blocks the calling thread.
     #[must_use]
     pub fn is_absent(&self) -> bool {
         self.directory.as_ref().is_some_and(|dir| !dir.is_dir())
+    }
+
+    /// Whether the directory exists, or the prefix in S3 has an object. If not, the place may be mistyped. A vault that
+    /// the caller may not list counts as existing.
+    ///
+    /// # Errors
+    /// If the storage fails.
+    pub async fn exists(&self) -> Result<bool> {
+        let is_missing = self.run(|backend| backend.exists().map(|exists| !exists)).await;
+        Ok(!Denials::default().defer(is_missing)?)
+    }
+
+    /// Fails if the directory is missing, because deleting nothing there must not pass for an erasure.
+    pub(super) async fn require_directory(&self) -> Result<()> {
+        if self.directory.is_none() || self.exists().await? {
+            return Ok(());
+        }
+        let error = io::Error::new(ErrorKind::NotFound, "it does not exist; check its path");
+        Err(PrivateError::Vault(self.to_string(), error))
     }
 
     /// Bounds the memory of a read: a value of more than `bytes` gives [`PrivateError::TooLarge`].
@@ -85,15 +106,15 @@ impl Vault {
         &self,
         key: &QualifiedKey,
         opening: Opening,
-        readers: Vec<(String, Recipient)>,
+        readers: impl Into<Arc<[(String, Recipient)]>>,
     ) -> Result<String> {
-        let key = key.clone();
+        let (key, readers) = (key.clone(), readers.into());
         self.run(move |backend| {
             let hash = sha256(&*opening.bytes);
-            for (reader, recipient) in readers {
+            for (reader, recipient) in readers.iter() {
                 write_checked(
                     backend,
-                    &key.file_name(&hash, &reader),
+                    &key.file_name(&hash, reader),
                     &recipient.encrypt(&opening.bytes)?,
                 )?;
             }
@@ -116,8 +137,8 @@ impl Vault {
     ) -> Result<(Opening, Vec<u8>)> {
         let (name, limit) = (key.file_name(hash, reader), self.value_limit);
         let mismatch = PrivateError::Mismatch(format!(
-            "the file of '{}' is damaged, does not match the chain, or is for a key that the identity lacks; sync from \
-             another vault, or have the owner share or put it again ({self}/{name})",
+            "the file of '{}' is damaged, does not match the chain, or is for a key that the identity lacks; {REPAIR} \
+             ({self}/{name})",
             key.key
         ));
         let (key, hash, identity) = (key.clone(), hash.to_owned(), identity.clone());
@@ -141,45 +162,86 @@ impl Vault {
         .await?
     }
 
-    /// Omits names with control characters, which no writer makes and S3 cannot delete.
     pub(super) async fn list(&self, prefix: String) -> Result<Vec<String>> {
         let files = self.run(move |backend| backend.list(&prefix)).await?;
-        let names = files.into_iter().map(|file| file.name);
-        Ok(names.filter(|name| !name.contains(char::is_control)).collect())
+        Ok(files.into_iter().map(|file| file.name).collect())
     }
 
-    /// Returns the number of files that were still there.
-    pub(super) async fn delete(&self, names: Vec<String>) -> Result<usize> {
-        let (mut deleted, mut denied) = (0_usize, Ok(()));
-        for name in names {
-            let deletion = self.run(move |backend| match backend.delete(&name) {
+    /// The names of which the storage keeps versions, even if [`Self::list`] does not show them.
+    pub(super) async fn list_versioned(&self, prefix: String, denials: &Denials) -> Result<Vec<String>> {
+        denials.defer(self.run(move |backend| backend.list_versioned(&prefix)).await)
+    }
+
+    /// Deletes files with all their versions. Returns the number of files that were still there.
+    pub(super) async fn delete(&self, names: BTreeSet<String>, denials: &Denials) -> Result<usize> {
+        let mut deleted = 0_usize;
+        // No writer makes a name with a control character, and S3 cannot delete one.
+        for name in names.into_iter().filter(|name| !name.contains(char::is_control)) {
+            let deletion = self.run(move |backend| match backend.erase(&name) {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => Ok(0),
                 Err(error) => Err(io::Error::new(error.kind(), format!("{name} remains: {error}"))),
                 Ok(()) => Ok(1),
             });
-            deleted = deleted.saturating_add(defer_denial(deletion.await, &mut denied)?);
+            deleted = deleted.saturating_add(denials.defer(deletion.await)?);
         }
-        denied.map(|()| deleted)
+        Ok(deleted)
     }
 
-    /// Deletes all files of a key. Temporary ones go first, so that none escapes by being renamed.
-    pub(super) async fn purge(&self, key: &QualifiedKey) -> Result<usize> {
-        let temporary = self.list(format!("{TEMPORARY_PREFIX}{}", key.file_prefix())).await?;
-        let mut denied = Ok(());
-        let partial = defer_denial(self.delete(temporary).await, &mut denied)?;
-        let complete = self.delete(self.list(key.file_prefix()).await?).await?;
-        denied.map(|()| partial.saturating_add(complete))
+    /// Whether the vault has any file or old version whose name starts with `prefix`.
+    pub(super) async fn has_files(&self, prefix: String) -> Result<bool> {
+        self.require_directory().await?;
+        let (temporary, denials) = (
+            self.list(format!("{TEMPORARY_PREFIX}{prefix}")).await?,
+            Denials::default(),
+        );
+        if !temporary.is_empty() || !self.find(prefix, &denials).await?.is_empty() {
+            return Ok(true);
+        }
+        denials.finish(false)
+    }
+
+    /// Deletes all files whose names start with `prefix`. Temporary ones go first, so that none escapes by being renamed.
+    pub(super) async fn purge(&self, prefix: String) -> Result<usize> {
+        let (temporary, denials) = (
+            self.list(format!("{TEMPORARY_PREFIX}{prefix}")).await?,
+            Denials::default(),
+        );
+        let partial = self.delete(BTreeSet::from_iter(temporary), &denials).await?;
+        let complete = self.delete(self.find(prefix, &denials).await?, &denials).await?;
+        denials.finish(partial.saturating_add(complete))
+    }
+
+    async fn find(&self, prefix: String, denials: &Denials) -> Result<BTreeSet<String>> {
+        let mut names = BTreeSet::from_iter(self.list(prefix.clone()).await?);
+        names.extend(self.list_versioned(prefix, denials).await?);
+        Ok(names)
     }
 }
 
-/// Moves a lack of permission into `denied`, to be reported at the end. In a shared vault, one file of another user must
-/// not stop the erasure of the others. Other errors concern the whole storage, so they end the work.
-pub(super) fn defer_denial<T: Default>(result: Result<T>, denied: &mut Result<()>) -> Result<T> {
-    if matches!(&result, Err(PrivateError::Vault(_, error)) if error.kind() == ErrorKind::PermissionDenied) {
-        *denied = result.map(drop);
-        return Ok(T::default());
+/// The last refusal of a vault and the number of all, to be reported at the end. One file that is locked, or belongs to
+/// another user, must not stop the erasure of the others. Other errors concern the whole storage, so they end the work.
+#[derive(Default)]
+pub(super) struct Denials(Mutex<(Option<PrivateError>, usize)>);
+
+impl Denials {
+    pub(super) fn defer<T: Default>(&self, result: Result<T>) -> Result<T> {
+        if matches!(&result, Err(PrivateError::Vault(_, error)) if error.kind() == ErrorKind::PermissionDenied) {
+            let mut denials = self.0.lock();
+            *denials = (result.err(), denials.1.saturating_add(1));
+            return Ok(T::default());
+        }
+        result
     }
-    result
+
+    pub(super) fn finish<T>(self, value: T) -> Result<T> {
+        match self.0.into_inner() {
+            (Some(PrivateError::Vault(place, error)), count @ 2..) => {
+                let text = format!("it refused {count} requests, of which the last was this: {error}");
+                Err(PrivateError::Vault(place, io::Error::new(error.kind(), text)))
+            }
+            (error, _) => error.map_or(Ok(value), Err),
+        }
+    }
 }
 
 fn read_up_to(backend: &dyn Backend, name: &str, limit: usize) -> io::Result<Vec<u8>> {

@@ -1,20 +1,22 @@
-//! Publishing a recipient, and putting, sharing and erasing a value.
+//! Putting, sharing and erasing a value.
 //!
 //! A put writes its files before its transaction, so a hash in the chain always has them. A share and an erasure change
 //! the chain first, so the vault never gives or destroys more than the chain says.
 
+use std::sync::Arc;
+
 use futures_util::future::try_join_all;
+use quipu_crypto::id::Height;
 use quipu_crypto::random;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::result::Reason;
 
 use super::error::{PrivateError, Result};
-use super::identity::Recipient;
-use super::opening::{HASH_PREFIX, Opening};
+use super::opening::{HASH_PREFIX, Opening, sha256};
 use super::records::{ACCESS_PREFIX, READER_PREFIX, decode_hash};
 use super::{Access, Identity, MAX_VALUE_BYTES, PrivateNamespace, Vault};
 use crate::protocol::Rejection;
-use crate::{Applied, FailureCheck, WriteError, Writer};
+use crate::{Applied, ClientError, FailureCheck, ReadError, WriteError, Writer};
 
 /// A put whose files are in the vault, and whose transaction has yet to be sent.
 #[derive(Clone, Debug)]
@@ -61,29 +63,10 @@ pub struct Erased {
 }
 
 impl PrivateNamespace {
-    /// Publishes the identity's current recipient for this organisation. Returns `None` if it was published already.
-    ///
-    /// # Errors
-    /// [`PrivateError::WrongIdentity`] if that would replace a key that the identity lacks, unless `replace` is set.
-    pub async fn publish(&self, identity: &Identity, replace: bool) -> Result<Option<Applied>> {
-        self.check().await?;
-        let name = self.organisation();
-        let record = self.record(READER_PREFIX, name).await?;
-        match record.as_deref().and_then(Recipient::parse) {
-            Some(old) if old.text() == identity.recipient() => return Ok(None),
-            Some(old) if !replace && !identity.has_key_of(&old) => {
-                return Err(PrivateError::WrongIdentity(name.into()));
-            }
-            _ => {}
-        }
-        let put = self.put_operation(READER_PREFIX, name, identity.recipient());
-        let operations = [self.unchanged(READER_PREFIX, name, record), put];
-        self.apply(name, &operations).await.map(Some)
-    }
-
     /// Stores a new version. `readers` are organisations, and are added to the owner and the key's earlier readers.
     /// An earlier reader that has left the network or withdrawn its recipient gets no file, so it cannot block the key.
-    /// If the transaction provably fails, its files are deleted. After other errors they stay until the erasure.
+    /// If the transaction is never sent or provably fails, its files are deleted. After other errors they stay until the
+    /// erasure.
     ///
     /// # Errors
     /// Mainly [`PrivateError::NotOwner`], `Erased`, `NoRecipient` and `Conflict`.
@@ -98,9 +81,20 @@ impl PrivateNamespace {
         let put = self.prepare_put(vault, identity, key, value, readers).await?;
         let Writer { client, timeout, .. } = &self.writer;
         let applied = Box::pin(self.writer.apply(&put.operations)).await;
-        if let Err(WriteError::Failed { id, .. }) = applied
-            && client.check_failure(id, *timeout).await == FailureCheck::Failed
-        {
+        let has_no_effect = match &applied {
+            Err(WriteError::Failed { id, .. } | WriteError::RuleFailed { id, .. }) => {
+                client.check_failure(*id, *timeout).await == FailureCheck::Failed
+            }
+            // A rejection is not among these, because the node has the transaction and could still pass it on.
+            Err(
+                WriteError::Signer(_)
+                | WriteError::Unsigned(_)
+                | WriteError::Rules(_)
+                | WriteError::Request(ReadError::Client(ClientError::Unreachable { .. })),
+            ) => true,
+            _ => false,
+        };
+        if has_no_effect {
             self.discard_put(vault, key, &put.hash).await?;
         }
         let applied = applied.map_err(|error| write_error(key, error));
@@ -129,11 +123,11 @@ impl PrivateNamespace {
             access.add_reader(reader)?;
         }
         let names = Vec::from_iter(access.readers.iter().filter(|name| self.is_in_network(name)));
-        let reads = Vec::from_iter(names.iter().map(|name| self.record(READER_PREFIX, name)));
+        let reads = Vec::from_iter(names.iter().map(|name| self.reader_record(name)));
         let (records, mut recipients, mut conditions) = (try_join_all(reads).await?, Vec::new(), Vec::new());
-        for (name, record) in names.into_iter().zip(records) {
+        for (name, (record, recipient)) in names.into_iter().zip(records) {
             // An invalid record gets no condition, because it could fill the transaction.
-            if let Some(recipient) = record.as_deref().and_then(Recipient::parse) {
+            if let Some(recipient) = recipient {
                 recipients.push((name.clone(), recipient));
                 conditions.push(self.unchanged(READER_PREFIX, name, record));
             } else if record.is_none() {
@@ -150,7 +144,11 @@ impl PrivateNamespace {
         let salt = random::bytes().map_err(|error| WriteError::Unsigned(error.to_string()))?;
         let qualified = self.qualify(key)?;
         let opening = Opening::new(&qualified, salt, value);
-        let stored = vault.store(&qualified, opening, recipients).await;
+        let stored = vault.store(&qualified, opening.clone(), recipients).await;
+        if stored.is_err() {
+            let hash = HASH_PREFIX.to_owned() + &sha256(&*opening.bytes);
+            let _best_effort = self.discard_put(vault, key, &hash).await;
+        }
         let hash = HASH_PREFIX.to_owned() + &self.clean_up(vault, key, stored).await?;
         let record = self.put_operation(ACCESS_PREFIX, key, access.encode());
         let mut operations = vec![unchanged, record, self.put_operation("", key, hash.as_str())];
@@ -170,8 +168,7 @@ impl PrivateNamespace {
     /// If the vault fails.
     pub async fn discard_put(&self, vault: &Vault, key: &str, hash: &str) -> Result<()> {
         let (prefix, hash) = (self.qualify(key)?.file_prefix(), decode_hash(key, hash.as_bytes())?);
-        let names = vault.list(format!("{prefix}.{hash}")).await?;
-        vault.delete(names).await.map(drop)
+        vault.purge(format!("{prefix}.{hash}")).await.map(drop)
     }
 
     /// Deletes the key's files if it is erased, because a concurrent erasure may have missed those of a put. It is safe
@@ -192,30 +189,57 @@ impl PrivateNamespace {
     /// # Errors
     /// As [`Self::put`] and [`Self::get`].
     pub async fn share(&self, vault: &Vault, identity: &Identity, key: &str, with: &str) -> Result<Shared> {
+        self.share_versions(vault, identity, key, with, &[]).await
+    }
+
+    /// Like [`Self::share`], and also writes the reader's files of the versions after the blocks `earlier`.
+    ///
+    /// # Errors
+    /// As [`Self::share`].
+    pub async fn share_versions(
+        &self,
+        vault: &Vault,
+        identity: &Identity,
+        key: &str,
+        with: &str,
+        earlier: &[Height],
+    ) -> Result<Shared> {
+        let versions = Vec::from_iter(earlier.iter().copied().map(Some).chain([None]));
         let (mut access, unchanged) = self.live_access(vault, key).await?;
         let (reader, mut applied) = (self.reader(with).await?, None);
         self.check_reader(&reader, identity)?;
         if access.add_reader(with)? {
-            // A reader cannot be taken back, so first make sure that there is a value to give it.
-            self.get(vault, identity, key, None).await?;
+            // A reader cannot be taken back, so first make sure that there are values to give it.
+            for at in &versions {
+                self.get(vault, identity, key, *at).await?;
+            }
             let record = self.put_operation(ACCESS_PREFIX, key, access.encode());
             let recipient = self.unchanged(READER_PREFIX, with, Some(reader.1.text().into()));
             applied = Some(self.apply(key, &[unchanged, record, recipient]).await?);
         }
         // A put may have come just before the transaction. Every later one includes the new reader.
-        let current = self.get(vault, identity, key, None).await?;
-        let stored = vault.store(&self.qualify(key)?, current.opening, vec![reader]).await;
+        let store = async {
+            let readers: Arc<[_]> = Arc::new([reader]);
+            for at in versions {
+                let opening = self.get(vault, identity, key, at).await?.opening;
+                vault.store(&self.qualify(key)?, opening, Arc::clone(&readers)).await?;
+            }
+            Ok(Shared { applied, access })
+        };
+        let stored = Box::pin(store).await;
         self.finish_put(vault, key).await?;
-        stored.map(|_| Shared { applied, access })
+        stored
     }
 
     /// Marks the key as erased permanently, and deletes all its files from `vault`. Other vaults follow when they
-    /// [sync](Self::sync). The key need not have a value, because its put may never have arrived.
+    /// [sync](Self::sync). A bucket with versioning loses every version of those files.
     ///
     /// # Errors
-    /// Mainly [`PrivateError::NotOwner`] and `Conflict`. After any error, files may remain.
+    /// Mainly [`PrivateError::NotOwner`] and `Conflict`, and as [`Self::check_erase`]. After any error, files may remain.
     pub async fn erase(&self, vault: &Vault, key: &str) -> Result<Erased> {
-        let applied = match self.prepare_erase(key).await?.as_slice() {
+        let operations = self.prepare_erase(key).await?;
+        self.check_erase(vault, key).await?;
+        let applied = match operations.as_slice() {
             [] => None,
             operations => Some(self.apply(key, operations).await?),
         };
@@ -223,8 +247,21 @@ impl PrivateNamespace {
         Ok(Erased { applied, deleted })
     }
 
-    /// The transaction of [`Self::erase`], or no operations if the key is erased already. In both cases, call
-    /// [`Self::finish_erase`] afterwards.
+    /// Checks that there is something to erase: a record in the chain, or the files of a put that never arrived. The
+    /// erasure of a mistyped key would otherwise look like that of the intended one.
+    ///
+    /// # Errors
+    /// [`PrivateError::NotFound`], or if a read or the vault fails.
+    pub async fn check_erase(&self, vault: &Vault, key: &str) -> Result<()> {
+        let prefix = self.qualify(key)?.file_prefix();
+        if self.access(key).await?.is_none() && !vault.has_files(prefix).await? {
+            return Err(PrivateError::NotFound(key.into()));
+        }
+        Ok(())
+    }
+
+    /// The transaction of [`Self::erase`], or no operations if the key is erased already. Call [`Self::check_erase`]
+    /// before sending it, and in both cases [`Self::finish_erase`] afterwards.
     ///
     /// # Errors
     /// As [`Self::erase`].
@@ -244,14 +281,15 @@ impl PrivateNamespace {
     /// Deletes the files of a key that the chain shows as erased, and returns their number.
     ///
     /// # Errors
-    /// [`PrivateError::Conflict`] if the key is not erased, or if a read or the vault fails.
+    /// [`PrivateError::Conflict`] if the key is not erased, or if a read or the vault fails, or the vault is missing.
     pub async fn finish_erase(&self, vault: &Vault, key: &str) -> Result<usize> {
         let qualified = self.qualify(key)?;
         if !self.access(key).await?.is_some_and(|access| access.erased) {
             return Err(PrivateError::Conflict(key.into()));
         }
         self.check().await?;
-        vault.purge(&qualified).await
+        vault.require_directory().await?;
+        vault.purge(qualified.file_prefix()).await
     }
 
     /// The access record of a key that this member may change, or a new one, and the condition that it is still so.
@@ -282,7 +320,7 @@ impl PrivateNamespace {
     async fn live_access(&self, vault: &Vault, key: &str) -> Result<(Access, Operation)> {
         let (access, unchanged) = self.own_access(key).await?;
         if access.erased {
-            vault.purge(&self.qualify(key)?).await?;
+            vault.purge(self.qualify(key)?.file_prefix()).await?;
             return Err(PrivateError::Erased(key.into()));
         }
         Ok((access, unchanged))
@@ -296,7 +334,7 @@ impl PrivateNamespace {
         result
     }
 
-    async fn apply(&self, key: &str, operations: &[Operation]) -> Result<Applied> {
+    pub(super) async fn apply(&self, key: &str, operations: &[Operation]) -> Result<Applied> {
         let applied = Box::pin(self.writer.apply(operations)).await;
         applied.map_err(|error| write_error(key, error))
     }
@@ -307,7 +345,7 @@ impl PrivateNamespace {
     }
 
     /// Compares values and not versions, so that concurrent puts with the same readers do not conflict.
-    fn unchanged(&self, prefix: &str, name: &str, record: Option<Vec<u8>>) -> Operation {
+    pub(super) fn unchanged(&self, prefix: &str, name: &str, record: Option<Vec<u8>>) -> Operation {
         Operation::Require {
             namespace: self.namespace.clone(),
             key: [prefix, name].concat().into(),

@@ -18,7 +18,7 @@ use super::{Write, WriteRequest};
 use crate::config::Access;
 use crate::delivery::{KEY_REUSED, fingerprint};
 use crate::private::PrivateRequest;
-use crate::reply::Reply;
+use crate::reply::{Reply, SIGNER_UNAVAILABLE};
 
 impl WriteRequest {
     async fn open_private(&self) -> Result<PrivateRequest<'_>, Problem> {
@@ -60,7 +60,8 @@ impl WriteRequest {
         let (reply, is_replay) = self
             .deliver(&request.member, &[].into(), public, with_hash, plan)
             .await?;
-        if reply.needs_new_plan() {
+        // If the signer has failed, nothing was sent.
+        if reply.needs_new_plan() || fields(&reply).get("code").and_then(Value::as_str) == Some(SIGNER_UNAVAILABLE.0) {
             discard().await?;
         }
         if is_replay && let Some(Value::String(hash)) = fields(&reply).get("hash") {
@@ -86,6 +87,7 @@ impl WriteRequest {
                 let mut operations = values.prepare_erase(&path.key).await?;
                 // Another organisation's files may be in another vault, so a 200 would be false.
                 values.check_identity(&request.identity).await?;
+                values.check_erase(&request.vault, &path.key).await?;
                 // This gives the reply a transaction even if the key is erased already.
                 operations.push(Operation::Require {
                     namespace: path.namespace.clone(),
@@ -96,7 +98,7 @@ impl WriteRequest {
             })
         };
         let public = fingerprint(self.parts.uri.path(), false, &[]);
-        let (reply, is_replay) = self
+        let (mut reply, is_replay) = self
             .deliver(&request.member, &[].into(), public, |reply, _| reply, plan)
             .await?;
         // A replay does this too, because the first request may have ended before it.
@@ -108,6 +110,7 @@ impl WriteRequest {
                 deleted,
                 "private erasure"
             );
+            reply = with_field(reply, "deleted", deleted.to_string().into());
         }
         self.respond(&request.member, reply, is_replay).await
     }
@@ -126,13 +129,17 @@ fn fields(reply: &Reply) -> Map<String, Value> {
 }
 
 /// Adds the hash that `operations` have put to the reply.
-fn with_hash(mut reply: Reply, operations: &[Operation]) -> Reply {
+fn with_hash(reply: Reply, operations: &[Operation]) -> Reply {
     let hash = operations.iter().find_map(|operation| match operation {
         Operation::Put { key, value, .. } if !key.starts_with(b".") => str::from_utf8(value).ok(),
         _ => None,
     });
+    with_field(reply, "hash", hash.into())
+}
+
+fn with_field(mut reply: Reply, name: &str, value: Value) -> Reply {
     let mut fields = fields(&reply);
-    fields.insert("hash".to_owned(), hash.into());
+    fields.insert(name.to_owned(), value);
     reply.body = Value::Object(fields).to_string().into();
     reply
 }

@@ -107,6 +107,7 @@ pub(crate) async fn put_private(request: WriteRequest) -> Result<Response, Probl
     params(KeyPath, Idempotency, Wait),
     responses(
         (status = 200, description = "The key is erased, and this vault has none of its files", body = WriteResult),
+        (status = 404, description = "The key has neither a record nor a file, so nothing was erased"),
         (status = 422, description = "The ledger refuses the erasure, or the Idempotency-Key has another request"),
         (status = 502, description = "A vault file or a record is damaged"),
     ),

@@ -1,6 +1,6 @@
 //! `quipu private`: values of which the chain holds only a salted hash.
 //!
-//! Errors never repeat an argument that may be a value or an identity, and no value passes through a temporary file.
+//! Errors never repeat an argument that may be a value or an identity.
 
 mod args;
 mod error;
@@ -39,7 +39,8 @@ pub(crate) enum PrivateCommand {
     Get(read::Get),
     /// Let another organisation read the current and all later versions of a value.
     ///
-    /// Only the owner can share, and a reader cannot be removed. An interrupted command can be repeated.
+    /// Only the owner can share, and a reader cannot be removed. With --at, it also shares earlier versions. For an
+    /// existing reader, it replaces lost or damaged files. An interrupted command can be repeated.
     Share(write::Share),
     /// Write the files that prove one version of a value to an outsider.
     ///
@@ -48,14 +49,17 @@ pub(crate) enum PrivateCommand {
     Disclose(read::Disclose),
     /// Erase all versions of a value, permanently.
     ///
-    /// Records the erasure in the chain, then deletes the key's files in this vault. Other vaults follow at their next
-    /// `sync`. Only the owner can erase, and the key can never be used again, even if it had no value. Needs no
-    /// identity. An interrupted command can be repeated.
+    /// Records the erasure in the chain, then deletes the key's files in this vault, with all their versions in S3.
+    /// Other vaults follow at their next `sync`. Only the owner can erase, and the key can never be used again. Needs no
+    /// identity. The command can be repeated.
+    ///
+    /// Exits with code 4 if the key has neither a record nor a file, and with code 5 if the vault is missing or a file
+    /// remains.
     Erase(write::Erase),
     /// Delete the files of erased keys, copy files from another vault, and check the vault.
     ///
     /// Each organisation should run this regularly. After its report, exits with code 3 if a current value that your
-    /// organisation may read is damaged, or else with code 4 if one is missing.
+    /// organisation may read is damaged, or else with code 4 if one is missing. Without an identity, it only deletes.
     Sync(sync::SyncVault),
 }
 

@@ -56,6 +56,11 @@ fn assert_refused(response: &Response, status: u16, code: &str) {
 fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
     let (network, mut gateway) = start();
     let first = put(&gateway, "first", SECRET).expect(200);
+    let writer = token(&network, "stock --key client.key --namespace * --access write");
+    let reader = std::mem::replace(&mut gateway.token, writer);
+    let plain = gateway.send("PUT", "/v1/state/deals/price", &[], br#"{"value": "212"}"#);
+    assert_eq!(plain.expect(422)["code"], "plain_value");
+    gateway.token = reader;
     let check_repeats = |gateway: &Gateway| {
         assert_refused(&put(gateway, "first", "a guess"), 422, "idempotency_key_reused");
         assert_refused(&erase(gateway, "first"), 422, "idempotency_key_reused");
@@ -99,7 +104,14 @@ fn a_put_happens_once_and_cannot_be_guessed_after_its_erasure() {
     fs::rename(network.path("unmounted"), network.path("vault")).unwrap();
 
     let file = paths(network.path("vault")).remove(0);
-    let erased = erase(&gateway, "erase").expect(200);
+    assert_refused(
+        &gateway.send("DELETE", &format!("{PRICE}%0D"), &[], b""),
+        404,
+        "not_found",
+    );
+    let mut erased = erase(&gateway, "erase").expect(200);
+    assert_eq!(erased["deleted"], "2");
+    erased["deleted"] = json!("1");
     for key in ["erase", "again"] {
         assert!(paths(network.path("vault")).is_empty());
         fs::write(&file, "left by a crash").unwrap();

@@ -1,5 +1,7 @@
 //! Private values together with the ledger's other features, and at their limits.
 
+mod erasure;
+mod guards;
 mod library;
 mod lying_node;
 

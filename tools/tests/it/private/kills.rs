@@ -1,7 +1,7 @@
 //! `put`, `share` and `erase`, killed before each step that changes a vault, and between their packets to a node.
 
 use super::Consortium;
-use crate::run::said;
+use crate::run::{assert_has, said};
 use crate::site::compile_library;
 
 const PUT: &str = "put --value-file value --readers bank";
@@ -62,8 +62,17 @@ fn the_files_of_a_killed_put_stay_until_the_key_is_erased() {
     test.private("acme", "sync").expect(0);
     assert_eq!(test.files("shared").len(), 2, "the put might still arrive");
     test.shell("cp -r shared copy");
+    for line in ["erase lost --vault typo", "sync --vault typo"] {
+        test.assert_fails("acme", line, 5, "vault_unavailable");
+    }
     test.private("acme", "erase lost").expect(0);
-    test.private("city", "sync --vault copy").expect(0);
+    test.assert_fails("acme", "erase lost --vault typo", 5, "vault_unavailable");
+    assert!(!test.path("typo").exists());
+    let synced = said(
+        test.private_command("city", "sync --vault copy")
+            .env_remove("QUIPU_IDENTITY"),
+    );
+    assert_has(&synced.expect(0).json()["warnings"].to_string(), "no value was checked");
     assert_eq!(["shared", "copy"].map(|vault| test.files(vault).len()), [0, 0]);
 }
 

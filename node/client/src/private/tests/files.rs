@@ -139,7 +139,7 @@ async fn a_purge_deletes_all_versions_and_temporary_files_of_one_key() {
     // A link to itself has no metadata, like a file in a directory that lacks the search permission.
     let unreadable = key.file_name(&sha256("3"), READER);
     std::os::unix::fs::symlink(&unreadable, dir.path().join(&unreadable)).unwrap();
-    assert_eq!(vault.purge(&key).await.unwrap(), 4);
+    assert_eq!(vault.purge(key.file_prefix()).await.unwrap(), 4);
     assert_eq!(vault.list(String::new()).await.unwrap(), [kept]);
 }
 
@@ -176,8 +176,12 @@ async fn a_file_that_cannot_be_deleted_does_not_protect_the_others() {
         }
     }
     let backend = Arc::new(Sticky::default());
-    let error = Vault::new(backend.clone()).purge(&key("k")).await.unwrap_err();
+    let error = Vault::new(backend.clone())
+        .purge(key("k").file_prefix())
+        .await
+        .unwrap_err();
     assert!(error.to_string().contains(".a remains"), "{error}");
+    assert!(error.to_string().contains("refused 2 requests"), "{error}");
     assert_eq!(backend.0.lock().len(), 2);
 }
 

@@ -8,13 +8,12 @@ use quipu_archive::Location;
 use quipu_client::private::{Identity, PrivateError, PrivateNamespace, Vault};
 use quipu_ledger::display::quote_word;
 use quipu_ledger::operation::Namespace;
-use serde_json::Value;
 
 use crate::args::archive::S3Args;
 use crate::args::path_parser;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::format::{read_namespace, to_json, with_fields};
+use crate::output::format::read_namespace;
 use crate::session::Session;
 
 #[derive(Args, Debug)]
@@ -48,15 +47,6 @@ impl PrivateArgs {
         }
     }
 
-    /// Warns if the vault does not exist, because a mistyped path would otherwise pass for a completed erasure.
-    pub(super) fn warn_if_absent(&self, output: Output, json: Value) -> Value {
-        let Some(warning) = self.vault.as_deref().and_then(absence) else {
-            return json;
-        };
-        output.warn(&warning);
-        with_fields(json, [("warnings", to_json([warning]))])
-    }
-
     pub(super) fn open(&self) -> Result<(Vault, Identity), CliError> {
         Ok((self.vault()?, Identity::load(self.identity_file()?)?))
     }
@@ -74,7 +64,19 @@ impl PrivateArgs {
     }
 }
 
-/// A message if `place` is a directory that does not exist. The library treats that as an empty vault.
+/// Warns if the vault is new, because files in a mistyped one would escape their erasure.
+pub(super) async fn warn_if_new(vault: &Vault, output: Output, effect: &str) {
+    // The command's own use of the vault reports a failure.
+    if vault.exists().await.is_ok_and(|exists| !exists) {
+        let place = vault.to_string();
+        output.warn(format_args!(
+            "there is no vault at {}, so {effect}; check --vault",
+            quote_word(&place)
+        ));
+    }
+}
+
+/// A message if `place` is a directory that does not exist. The library treats that as an empty source.
 pub(super) fn absence(place: &str) -> Option<String> {
     let is_absent = matches!(Location::parse(place), Ok(Location::Directory(dir)) if !dir.exists());
     is_absent.then(|| format!("the vault {} does not exist; check its path", quote_word(place)))

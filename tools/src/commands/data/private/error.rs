@@ -6,6 +6,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use quipu_client::ProofError;
 use quipu_client::linked::LinkedError;
 use quipu_client::private::PrivateError;
+use quipu_crypto::key_file::redact::has_key;
 
 use crate::error::{CliError, ExitKind};
 
@@ -31,14 +32,14 @@ impl From<PrivateError> for CliError {
     }
 }
 
-/// Fails if an argument, or a variable that should hold a path, contains an age key, which other errors would repeat.
+/// Fails if an argument, or a variable that should hold a path, contains a secret key, which other errors would repeat.
 pub(crate) fn refuse_identities(args: &[OsString]) -> Result<(), CliError> {
     let variables = ["QUIPU_IDENTITY", "QUIPU_KEY", "QUIPU_VAULT"].map(std::env::var_os);
     let mut given = args.iter().chain(variables.iter().flatten());
-    if given.any(|text| text.to_string_lossy().contains("AGE-SECRET-KEY-1")) {
+    if given.any(|text| has_key(&text.to_string_lossy())) {
         return Err(
-            CliError::usage("an argument or a QUIPU_ variable contains a secret age key")
-                .hint("pass the path of its file with --identity; other users can see a command line"),
+            CliError::usage("an argument or a QUIPU_ variable contains a secret key")
+                .hint("pass the path of its file with --identity or --key; other users can see a command line"),
         );
     }
     Ok(())

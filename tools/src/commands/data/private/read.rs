@@ -1,13 +1,13 @@
 //! `private get` and `disclose`: the commands that reveal a value.
 
-use std::fs::{self, File};
-use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quipu_client::private::PrivateValue;
 use quipu_crypto::id::Height;
+use quipu_ledger::atomic_file;
 use quipu_ledger::display::{escape_multiline, quote_word};
 use quipu_ledger::operation::Version;
 use serde::Serialize;
@@ -81,7 +81,7 @@ impl Get {
                 output.done(&json(("file", to_json(file.to_string_lossy()))), &text, &text)
             }
             out if self.raw || out.is_some() => output.bytes(found.value()),
-            _ if output.is_json() => output.line(json(("value", bytes_json(found.value())))),
+            _ if output.is_json() => output.data(&json(("value", bytes_json(found.value()))), ""),
             _ => output.line(escape_multiline(found.value())),
         }
     }
@@ -121,14 +121,9 @@ impl Disclose {
     }
 }
 
-/// Writes a new file that only its owner can read. It is written in place, so that a kill leaves no hidden copy.
+/// Writes a new file that only its owner can read.
 fn create(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
-    let opened = File::options().write(true).create_new(true).mode(0o600).open(path);
-    let written = opened.and_then(|mut file| {
-        let written = file.write_all(bytes).and_then(|()| file.sync_all());
-        written.inspect_err(|_| drop(fs::remove_file(path)))
-    });
-    written.map_err(|error| match error.kind() {
+    atomic_file::create(path, bytes, 0o600).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => CliError::general("exists", format!("{} already exists", input::name(path)))
             .hint("choose another name with --out"),
         _ => CliError::file(path, "write", &error),

@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use quipu_client::private::Identity;
 use quipu_ledger::display::escape_inline;
 use serde::Serialize;
 
-use super::args::{PrivateArgs, absence};
+use super::args::{PrivateArgs, absence, warn_if_new};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -17,6 +18,8 @@ use crate::session::{READ_TIMEOUT, Session};
 
 /// The time between lines of progress, if standard error is not a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const REPAIR: &str = "copy intact files from another vault with --from, or, if a key is another organisation's, ask it \
+                      to run `quipu private share` for you";
 
 #[derive(Args, Debug)]
 pub(crate) struct SyncVault {
@@ -37,16 +40,34 @@ struct SyncView<'a> {
     deleted: String,
     missing: &'a [String],
     damaged: &'a [String],
+    damaged_earlier: &'a [String],
 }
 
 impl SyncVault {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let (vault, identity) = self.args.open()?;
+        let vault = self.args.vault()?;
+        // A lack of the identity is reported after the deletions, which need none.
+        let identity = self.args.identity_file().map(Identity::load);
         let from = self.from.as_ref().map(|from| self.args.s3.vault(from)).transpose()?;
         let session = Session::open(global, &self.member)?;
         let report = self.args.run(&session, READ_TIMEOUT, async |private| {
-            private.sync(&vault, &identity, from.as_ref(), progress(output)).await
+            if from.is_some() || !vault.is_absent() {
+                warn_if_new(&vault, output, "nothing is deleted, and a copy creates a new one").await;
+            }
+            match &identity {
+                Ok(Ok(identity)) => private.sync(&vault, identity, from.as_ref(), progress(output)).await,
+                _ => private.delete_erased(&vault, progress(output)).await,
+            }
         })?;
+        if identity.is_err() && from.is_none() {
+            output.warn("no identity was given, so the files of erased keys were deleted, but no value was checked");
+        }
+        if !report.damaged_earlier.is_empty() {
+            let keys = counted(report.damaged_earlier.len(), "key");
+            output.warn(format_args!(
+                "an earlier version of {keys} is damaged; {REPAIR}, with --at"
+            ));
+        }
         let json = to_json(SyncView {
             namespace: self.args.namespace.as_str(),
             checked: report.checked.to_string(),
@@ -54,19 +75,27 @@ impl SyncVault {
             deleted: report.deleted.to_string(),
             missing: &report.missing,
             damaged: &report.damaged,
+            damaged_earlier: &report.damaged_earlier,
         });
         let (checked, copied) = (counted(report.checked, "value"), counted(report.copied, "file"));
         let mut lines = vec![format!(
             "{checked} checked, {copied} copied, {} deleted",
             report.deleted
         )];
-        for (label, keys) in [("missing", &report.missing), ("damaged", &report.damaged)] {
+        for (label, keys) in [
+            ("missing", &report.missing),
+            ("damaged", &report.damaged),
+            ("damaged earlier", &report.damaged_earlier),
+        ] {
             lines.extend(
                 keys.iter()
                     .map(|key| format!("{label}  {}", escape_inline(key.as_bytes()))),
             );
         }
-        output.data(&self.args.warn_if_absent(output, json), lines.join("\n"))?;
+        output.data(&json, lines.join("\n"))?;
+        if identity.is_ok() || from.is_some() {
+            identity??;
+        }
         if let Some(text) = self.from.as_deref().and_then(absence) {
             return Err(CliError::new(ExitKind::Unavailable, "vault_unavailable", text));
         }
@@ -76,8 +105,7 @@ impl SyncVault {
             (count, _) => (ExitKind::Verification, "mismatch", count, "damaged value"),
         };
         let text = format!("the vault {vault} has {}", counted(count, problem));
-        Err(CliError::new(exit, code, text)
-            .hint("copy from the owner's vault with --from, or ask the owner to run `quipu private share` for you"))
+        Err(CliError::new(exit, code, text).hint(REPAIR))
     }
 }
 

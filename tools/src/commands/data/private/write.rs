@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quipu_client::private::MAX_VALUE_BYTES;
+use quipu_client::private::{MAX_VALUE_BYTES, PrivateError};
+use quipu_crypto::id::Height;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::args::PrivateArgs;
+use super::args::{PrivateArgs, warn_if_new};
 use super::view::{access_json, access_text, print_write};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
@@ -48,6 +49,7 @@ impl Put {
         let readers = Vec::from_iter(self.readers.iter().filter(|name| !name.is_empty()).cloned());
         let session = Session::open(global, &self.member)?;
         let stored = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
+            warn_if_new(&vault, output, "a put creates a new one").await;
             private.put(&vault, &identity, &self.key, &value, &readers).await
         })?;
         let json = access_json(&self.args.namespace, &self.key, &stored.access);
@@ -63,6 +65,9 @@ pub(crate) struct Share {
     /// The organisation that becomes a reader. It must have run `private init`.
     #[arg(long, value_name = "ORG")]
     with: String,
+    /// Also share the versions that were current after the blocks at these heights. `quipu history` lists them.
+    #[arg(long, value_name = "HEIGHT,...", value_delimiter = ',')]
+    at: Vec<Height>,
     #[command(flatten)]
     args: PrivateArgs,
     #[command(flatten)]
@@ -74,7 +79,9 @@ impl Share {
         let (vault, identity) = self.args.open()?;
         let session = Session::open(global, &self.member)?;
         let shared = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
-            private.share(&vault, &identity, &self.key, &self.with).await
+            private
+                .share_versions(&vault, &identity, &self.key, &self.with, &self.at)
+                .await
         })?;
         let json = access_json(&self.args.namespace, &self.key, &shared.access);
         print_write(output, shared.applied, json, &access_text(&shared.access))
@@ -103,10 +110,25 @@ impl Erase {
         let (vault, namespace) = (self.args.vault()?, self.args.namespace.as_str());
         let session = Session::open(global, &self.member)?;
         let erased = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
-            private.erase(&vault, &self.key).await
+            let erased = private.erase(&vault, &self.key).await;
+            if erased
+                .as_ref()
+                .is_ok_and(|erased| erased.deleted == 0 && erased.applied.is_none())
+            {
+                warn_if_new(&vault, output, "nothing was deleted").await;
+            }
+            Ok(erased)
+        })?;
+        let erased = erased.map_err(|error| match error {
+            PrivateError::NotFound(_) => {
+                CliError::from(error).hint("nothing was erased; check the key, --namespace and --network")
+            }
+            PrivateError::Vault(..) => CliError::from(error)
+                .hint("the key's files may remain, even if the chain has the erasure; correct this and erase again"),
+            _ => error.into(),
         })?;
         if erased.deleted == 0 && erased.applied.is_some() {
-            output.warn("the vault had no file of this key; check the spelling of the key and of --vault");
+            output.warn("the vault had no file of this key; check --vault, and erase again in the right one");
         }
         let json = to_json(EraseView {
             namespace,
@@ -115,6 +137,6 @@ impl Erase {
         });
         let files = counted(erased.deleted, "file");
         let text = format!("deleted {files} in {vault}; other vaults follow at their next `quipu private sync`");
-        print_write(output, erased.applied, self.args.warn_if_absent(output, json), &text)
+        print_write(output, erased.applied, json, &text)
     }
 }

@@ -1,0 +1,49 @@
+//! What is left in a vault after an erasure in a bucket with versioning, and after a put that was never sent.
+
+use quipu_testkit::{S3Server, SshAgent};
+
+use crate::private::Consortium;
+use crate::run::{assert_has, said};
+
+#[test]
+#[ignore = "full tier: it starts an S3 server"]
+fn erase_and_sync_leave_no_version_in_a_bucket() {
+    let Some(server) = S3Server::start() else { return };
+    let mut test = Consortium::up();
+    test.s3 = Some(server);
+    let server = test.s3.as_ref().unwrap();
+    assert_has(&test.put("price")["warnings"].to_string(), "there is no vault");
+    server.set_versioning("Enabled");
+    assert!(test.put("price")["warnings"].is_null());
+    test.private("acme", "share price --with bank").expect(0);
+    test.private("bank", "sync --vault @bank --from @shared").expect(0);
+    // A plain deletion only hides a file.
+    for name in test.files("bank").keys() {
+        server.request("DELETE", &format!("/bank/{name}"), "");
+    }
+    let versions = || ["shared", "bank"].map(|vault| server.count_versions(vault));
+    assert_eq!(versions(), [5, 4]);
+
+    test.assert_fails("acme", "erase price --vault s3://typo/shared", 5, "vault_unavailable");
+    for deleted in ["4", "0"] {
+        assert_eq!(test.private("acme", "erase price").expect(0).json()["deleted"], deleted);
+    }
+    let synced = test.private("bank", "sync --vault @bank --identity lost").expect(1);
+    assert_eq!(synced.json()["deleted"], "2");
+    assert_eq!(versions(), [0, 0]);
+}
+
+#[test]
+#[ignore = "full tier: it starts a network for one command"]
+fn a_declined_put_leaves_no_file() {
+    let Some(agent) = SshAgent::start() else { return };
+    let test = Consortium::up();
+    // The agent cannot ask for the confirmation, so it declines.
+    agent.add_key_with(&test.path("ann.pub"), "ed25519", &["-c"]);
+    test.ok("member add ann ann.pub --organisation acme --role writer");
+    let line = "put price --value-file value --readers bank --key agent:ann.pub --connect-key acme.key";
+    let declined = said(test.private_command("acme", line).env("SSH_AUTH_SOCK", agent.socket()));
+    assert_ne!(declined.code, Some(0));
+    assert_has(&declined.err, "there is no vault");
+    assert!(test.path("shared").is_dir() && test.files("shared").is_empty());
+}
