@@ -22,6 +22,8 @@
 //! The [`output`] module writes data to standard output, and everything else to standard error. Every failure becomes
 //! an [`error::CliError`], which carries the exit code and a hint for the user.
 #![forbid(unsafe_code)]
+// No plain file writes: see `tools/clippy.toml`.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 
 mod args;
 mod cli;
