@@ -117,7 +117,7 @@ impl Gateway {
         let config = self.config.map_or_else(|| ConfigFile::in_dir(&dir), ConfigFile::at);
         let tls = self.tls_certificate.zip(self.tls_key);
         let vault = self.vault.map(|place| self.s3.vault(&place)).transpose()?;
-        let private = match vault.zip(self.identity_file) {
+        let private = match vault.clone().zip(self.identity_file) {
             // With a mistyped path, erasures would succeed and delete nothing.
             Some((vault, _)) if vault.is_absent() => {
                 return Err(CliError::usage("--vault is not a directory").hint("correct the path, or create it"));
@@ -140,6 +140,15 @@ impl Gateway {
         };
         start_logging(output);
         let runtime = runtime().map_err(|error| CliError::general("system", error))?;
+        // This is a task, so that a stalled S3 server does not delay the other routes.
+        runtime.spawn(async move {
+            if let Some(vault) = vault
+                && vault.exists().await.is_ok_and(|exists| !exists)
+            {
+                output.warn_at_once();
+                output.warn("the vault has no objects, so a put creates a new one; check --vault");
+            }
+        });
         let result = runtime.block_on(async {
             let server = Server::start_with(settings, config, private).await?;
             let started = Started {

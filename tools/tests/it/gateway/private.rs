@@ -263,3 +263,40 @@ fn values_are_exact_up_to_the_limit_and_each_failure_has_its_code() {
     assert_refused(&damaged, 502, "mismatch");
     assert!(!damaged.json().to_string().contains("vault/") && gateway.log().contains("vault/"));
 }
+
+mod full_tier {
+    use quipu_testkit::{S3Server, SshAgent, wait_until};
+
+    use super::*;
+    use crate::run::said;
+
+    #[test]
+    #[ignore = "full tier: it starts an S3 server"]
+    fn a_new_vault_in_s3_is_logged_and_keeps_nothing_of_an_unsigned_put_or_an_erased_key() {
+        let Some((agent, server)) = SshAgent::start().zip(S3Server::start()) else {
+            return;
+        };
+        server.set_versioning("Enabled");
+        let network = Network::up(1);
+        agent.add_key(&network.path("ann.pub"), "ed25519");
+        network.ok_all(&[&format!("private init {OURS}"), "member add ann ann.pub --role writer"]);
+        let command = |line: &str| {
+            let mut command = network.plain(&words(line));
+            command.env("SSH_AUTH_SOCK", agent.socket()).envs(server.environment());
+            command
+        };
+        let serve = command("gateway --vault s3://quipu/vault --identity our.age");
+        let mut gateway = Gateway::spawn(serve, &network.path("gw"));
+        let add = "gateway token add ann --dir gw --key agent:ann.pub --namespace * --access read --private write";
+        gateway.token = text(&said(command(add).env("QUIPU_OUTPUT", "json")).expect(0).json()["token"]);
+        wait_until("the gateway warns", || {
+            gateway.log().contains("the vault has no objects")
+        });
+        put(&gateway, "first", SECRET).expect(200);
+        assert_eq!(erase(&gateway, "erase").expect(200)["deleted"], "1");
+        agent.ssh_add(&["-D"]);
+        let unsigned = gateway.send("PUT", &format!("{PRICE}2"), &[], br#"{"value": "7"}"#);
+        assert_refused(&unsigned, 503, "signer_unavailable");
+        assert_eq!(server.count_versions("vault"), 0);
+    }
+}
