@@ -120,7 +120,9 @@ fn describe_survivor(survivor: &Survivor) -> String {
     text.push_str(&format!(
         "\n\nA majority is known to have had this chain up to block {certified}. Any block committed above block {} \
          is lost if the network continues from this node.\nChoose the surviving node whose last block has the \
-         highest term; if several do, choose the one with the highest block.",
+         highest term; if several do, choose the one with the highest block.\n\
+         If the ledger has witnesses, check that this node has each head that `quipu witness get` lists. A witness \
+         whose head is lost refuses the recovered chain permanently.",
         tip.height
     ));
     if !survivor.tip.membership().parameters.certificates {

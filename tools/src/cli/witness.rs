@@ -17,10 +17,11 @@ pub(crate) enum WitnessCommand {
     /// failover, and sends only blocks that this node has executed. Prints a line whenever a witness's state changes,
     /// such as to `current`, `unreachable` or `fork`. Runs until it is interrupted. Several feeders can run at once.
     Feed(Feed),
-    /// Save cosignatures of the highest block that enough witnesses hold.
+    /// Save cosignatures of the highest block that enough witnesses hold, and list the head of each witness.
     ///
-    /// Contacts only the witnesses, and needs no key. Pass the file to `quipu verify --cosignatures`. If too few
-    /// witnesses sign, exits with code 3 if one has a conflicting block, and with code 5 otherwise.
+    /// Contacts only the witnesses, and needs no key. Pass the file to `quipu verify --cosignatures`. Warns of each
+    /// witness that is ahead of that block, has a conflicting one, or does not respond. If too few witnesses sign,
+    /// exits with code 3 if one has a conflicting block, and with code 5 otherwise.
     Get(Get),
 }
 

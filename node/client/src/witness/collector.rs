@@ -1,7 +1,7 @@
 //! Collection of cosignatures from the witnesses of a policy.
 //!
 //! All witnesses are asked concurrently. If enough of them are honest and up, the others can neither prevent a result
-//! nor delay a step by more than [`GRACE`].
+//! nor delay a step by more than [`GRACE`], or [`HEAD_GRACE`] when their heads are read.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -15,14 +15,17 @@ use quipu_crypto::key::SecretKey;
 use quipu_ledger::witness::{Cosignatures, WitnessPolicy};
 use tokio::time::{Instant, sleep};
 
-use super::{CosignOutcome, WitnessCallError, WitnessConnection};
+use super::{CosignOutcome, WitnessCallError, WitnessConnection, WitnessHead};
 use crate::ClientError;
 use crate::transport::tls::TlsIdentity;
 
 /// The pause before a witness that is behind or unreachable is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the remaining witnesses are awaited once the result is decided. They may have a later block, or a conflict.
+/// How long the remaining witnesses are awaited once the result is decided. They may add a spare cosignature, or a
+/// conflict.
 const GRACE: Duration = Duration::from_millis(500);
+/// The same for their heads. It allows for a lost packet, because a forced recovery depends on every head.
+const HEAD_GRACE: Duration = Duration::from_secs(2);
 
 /// The latest response of one witness.
 type Answer<T> = Result<T, WitnessCallError>;
@@ -31,12 +34,16 @@ type Answer<T> = Result<T, WitnessCallError>;
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Collection {
-    /// Exactly as many verified cosignatures as the policy needs, or `None` if too few witnesses have signed.
+    /// All verified cosignatures, or `None` if too few witnesses have signed. Those beyond the threshold keep the result
+    /// valid under a policy in which a witness is replaced.
     pub cosignatures: Option<Cosignatures>,
-    /// A message for each witness that holds another block at that height.
+    /// A message for each witness that holds another block at that height, or whose head is on another branch.
     pub conflicts: Vec<String>,
     /// A message for each other witness that has not signed.
     pub failures: Vec<String>,
+    /// The head that each witness has reported, in the order of the policy. Only [`Collector::collect_highest`] asks
+    /// for them.
+    pub heads: Vec<Result<WitnessHead, WitnessCallError>>,
 }
 
 /// A client for all witnesses of a policy.
@@ -68,35 +75,42 @@ impl Collector {
 
     /// Collects cosignatures of one block. Witnesses that are behind or unreachable are retried until `timeout`.
     pub async fn collect(&self, height: Height, hash: Hash, timeout: Duration) -> Collection {
-        self.collect_best(&[(height, hash)], timeout).await
+        self.collect_best(&[(height, hash)], &[], timeout).await
     }
 
     /// Collects cosignatures of the highest head that enough witnesses hold. `timeout` limits each of its two steps.
     pub async fn collect_highest(&self, timeout: Duration) -> Collection {
         let is_enough = |heads: &[Answer<_>]| heads.iter().flatten().count() >= self.policy.threshold();
-        let heads = self.ask(WitnessConnection::head, |_| true, is_enough, timeout).await;
-        if !is_enough(&heads) {
-            let answers = self.policy.witnesses().iter().zip(heads);
-            let failures = answers.filter_map(|(witness, head)| Some(format!("{}: {}", witness.name, head.err()?)));
-            return Collection {
-                failures: failures.collect(),
-                ..Collection::default()
-            };
-        }
+        let heads = self
+            .ask(WitnessConnection::head, |_| true, is_enough, timeout, HEAD_GRACE)
+            .await;
         // Any head may be a lie, so all of them are candidates.
         let blocks = BTreeSet::from_iter(heads.iter().flatten().map(|head| (head.height, head.hash)));
-        self.collect_best(&Vec::from_iter(blocks), timeout).await
+        // If too few witnesses respond, this step can still find a conflict between them.
+        let timeout = if is_enough(&heads) { timeout } else { timeout.min(GRACE) };
+        let mut collection = self.collect_best(&Vec::from_iter(blocks), &heads, timeout).await;
+        if collection.cosignatures.is_none() && !is_enough(&heads) {
+            let answers = self.policy.witnesses().iter().zip(&heads);
+            let failures = answers.filter_map(|(it, head)| Some(format!("{}: {}", it.name, head.as_ref().err()?)));
+            collection.failures = failures.collect();
+        }
+        Collection { heads, ..collection }
     }
 
     /// Returns the collection for the last of `blocks` that has enough cosignatures, or else for the one with most.
-    async fn collect_best(&self, blocks: &[(Height, Hash)], timeout: Duration) -> Collection {
+    async fn collect_best(
+        &self,
+        blocks: &[(Height, Hash)],
+        heads: &[Answer<WitnessHead>],
+        timeout: Duration,
+    ) -> Collection {
         let spare = self.connections.len().saturating_sub(self.policy.threshold());
         let best = |answers: &[Answer<Vec<CosignOutcome>>]| {
-            let all = blocks
-                .iter()
-                .enumerate()
-                .map(|(index, block)| self.tally(*block, index, answers));
-            let missing = |it: &Collection| it.conflicts.len().saturating_add(it.failures.len()).max(spare);
+            let all = blocks.iter().map(|block| self.tally(*block, blocks, heads, answers));
+            let missing = |it: &Collection| match it.cosignatures {
+                Some(_) => 0,
+                None => it.conflicts.len().saturating_add(it.failures.len()),
+            };
             all.rev().min_by_key(missing).unwrap_or_default()
         };
         let is_final = |outcomes: &Vec<_>| !outcomes.iter().any(|it| matches!(it, CosignOutcome::Behind { .. }));
@@ -106,54 +120,84 @@ impl Collector {
         };
         best(
             &self
-                .ask(|witness| cosign_each(witness, blocks), is_final, is_decided, timeout)
+                .ask(
+                    |witness| cosign_each(witness, blocks),
+                    is_final,
+                    is_decided,
+                    timeout,
+                    GRACE,
+                )
                 .await,
         )
     }
 
-    /// Sorts the answers about one block, which is at `index` in each witness's outcomes.
+    /// Sorts the answers about one block. Each answer has an outcome for each of `blocks`.
     fn tally(
         &self,
         (height, hash): (Height, Hash),
-        index: usize,
+        blocks: &[(Height, Hash)],
+        heads: &[Answer<WitnessHead>],
         answers: &[Answer<Vec<CosignOutcome>>],
     ) -> Collection {
+        let outcome = |outcomes: &[CosignOutcome], block| {
+            let found = blocks.iter().zip(outcomes).find(|(asked, _)| **asked == block);
+            *found.expect("each block has an outcome").1
+        };
+        // A witness that is behind or ahead on another branch shows only in the cosigners' answers about its head.
+        let forked_head = |index: usize| {
+            let head = heads.get(index)?.as_ref().ok()?;
+            let disputes = |outcomes: &Vec<_>| {
+                matches!(outcome(outcomes, (height, hash)), CosignOutcome::Cosigned { .. })
+                    && matches!(
+                        outcome(outcomes, (head.height, head.hash)),
+                        CosignOutcome::Conflict { .. }
+                    )
+            };
+            let mut all = self.policy.witnesses().iter().zip(answers);
+            let (other, _) = all.find(|(_, answer)| answer.as_ref().is_ok_and(disputes))?;
+            Some(format!("{} than {}: {}", head.height, other.name, head.hash))
+        };
         let (mut entries, mut conflicts, mut failures) = (Vec::new(), Vec::new(), Vec::new());
-        for (witness, answer) in self.policy.witnesses().iter().zip(answers) {
-            let name = &witness.name;
-            match answer
-                .as_ref()
-                .map(|outcomes| outcomes.get(index).expect("each block has an outcome"))
-            {
-                Ok(CosignOutcome::Cosigned { time, signature }) => entries.push((witness.key, *time, *signature)),
-                Ok(CosignOutcome::Conflict { hash }) => {
-                    conflicts.push(format!("{name} has another block {height}: {hash}"));
-                }
+        for (index, (witness, answer)) in self.policy.witnesses().iter().zip(answers).enumerate() {
+            let (name, answer) = (&witness.name, answer.as_ref().map(|it| outcome(it, (height, hash))));
+            let conflict = match answer {
+                Ok(CosignOutcome::Conflict { hash }) => Some(format!("{height}: {hash}")),
+                _ => forked_head(index),
+            };
+            conflicts.extend(
+                conflict
+                    .as_ref()
+                    .map(|block| format!("{name} has another block {block}")),
+            );
+            match answer {
+                Ok(CosignOutcome::Cosigned { time, signature }) => entries.push((witness.key, time, signature)),
+                Ok(CosignOutcome::Conflict { .. }) => {}
+                _ if conflict.is_some() => {}
                 Ok(CosignOutcome::Behind { height: head }) => {
                     failures.push(format!("{name} is behind, at block {head} of {height}"));
                 }
                 Err(error) => failures.push(format!("{name}: {error}")),
             }
         }
-        // Verifiers skip invalid entries, so a spare one would hide damage to the file.
-        let cosignatures = entries.get(..self.policy.threshold());
-        let cosignatures =
-            cosignatures.map(|entries| Cosignatures::new(self.policy.network(), height, hash, entries.to_vec()));
+        let cosignatures = (entries.len() >= self.policy.threshold())
+            .then(|| Cosignatures::new(self.policy.network(), height, hash, entries));
         Collection {
             cosignatures,
             conflicts,
             failures,
+            heads: Vec::new(),
         }
     }
 
     /// Sends `request` to each witness until its answer `is_final`, and returns the answers in the order of the policy.
-    /// Stops at `timeout`, or [`GRACE`] after the result `is_decided`.
+    /// Stops at `timeout`, or `grace` after the result `is_decided`.
     async fn ask<'a, T, F: Future<Output = Answer<T>>>(
         &'a self,
         request: impl Fn(&'a WitnessConnection) -> F,
         is_final: impl Fn(&T) -> bool,
         is_decided: impl Fn(&[Answer<T>]) -> bool,
         timeout: Duration,
+        grace: Duration,
     ) -> Vec<Answer<T>> {
         let send = |index: usize, witness, pause| {
             let response = request(witness);
@@ -181,17 +225,21 @@ impl Collector {
                 Ok(value) => !is_final(value),
                 Err(error) => matches!(error, WitnessCallError::Unreachable(_)),
             };
-            let earlier = answers.get_mut(index).expect("each witness has an answer");
-            // A witness must not take back an answer that has decided the result.
-            if earlier.is_err() || (answer.is_ok() && !is_ending) {
-                *earlier = answer;
+            let replace = |answers: &mut [Answer<T>], answer| {
+                std::mem::replace(answers.get_mut(index).expect("each witness has an answer"), answer)
+            };
+            let has_failed = answer.is_err();
+            let earlier = replace(&mut answers, answer);
+            // A failure replaces no answer, and a witness must not take back one that has decided the result.
+            if (has_failed && earlier.is_ok()) || (is_ending && !is_decided(&answers)) {
+                drop(replace(&mut answers, earlier));
             }
             is_ending = is_ending || is_decided(&answers);
-            if is_retried && !is_ending {
+            if is_retried {
                 pending.push(send(index, witness, RETRY_INTERVAL));
             }
             if let Some(end) = Instant::now()
-                .checked_add(GRACE)
+                .checked_add(grace)
                 .filter(|end| is_ending && *end < timer.deadline())
             {
                 timer.as_mut().reset(end);

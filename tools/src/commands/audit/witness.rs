@@ -4,20 +4,20 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quipu_client::witness::{Collection, Collector};
+use quipu_client::witness::{Collection, Collector, WitnessCallError, WitnessHead};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, NetworkId};
 use quipu_genesis::file::FileError;
 use quipu_genesis::{ReadError, witness_policy};
 use quipu_ledger::limits::MAX_COSIGNATURES_BYTES;
-use quipu_ledger::witness::{CosignatureError, Cosignatures, WitnessPolicy};
+use quipu_ledger::witness::{CosignatureError, Cosignatures, Witness, WitnessPolicy};
 use serde::Serialize;
 
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind, time_text};
 use crate::input;
-use crate::output::Output;
 use crate::output::format::{to_json, with_fields};
+use crate::output::{Output, atomic_file};
 use crate::session::block_on;
 
 pub(crate) const FORK_HINT: &str = "the chain was rewritten, a restore or a forced recovery has discarded blocks, or a witness \
@@ -39,8 +39,16 @@ impl Get {
         let witnessed = Witnessed::collect(&read_policy(&self.witnesses)?, None, global, output)?;
         witnessed.save(&self.out)?;
         let file = input::name(&self.out);
-        let text = format!("cosignatures  {file}\n{witnessed}\nhash          {}", witnessed.hash);
-        let json = with_fields(to_json(witnessed), [("file", to_json(&file))]);
+        let mut text = format!("cosignatures  {file}\n{witnessed}\nhash          {}", witnessed.hash);
+        text.extend(witnessed.heads.iter().map(|head| format!("\nhead          {head}")));
+        let json = with_fields(
+            to_json(&witnessed),
+            [
+                ("file", to_json(&file)),
+                ("heads", to_json(&witnessed.heads)),
+                ("conflicts", to_json(&witnessed.conflicts)),
+            ],
+        );
         output.done(&json, text, format!("the cosignatures were written to {file}"))
     }
 }
@@ -78,6 +86,41 @@ pub(super) struct Witnessed {
     listed: usize,
     #[serde(skip)]
     cosignatures: Cosignatures,
+    /// A message for each witness that has answered with another history. Empty for cosignatures from a file.
+    #[serde(skip)]
+    pub(super) conflicts: Vec<String>,
+    /// Empty unless the witnesses were asked for their highest block.
+    #[serde(skip)]
+    heads: Vec<HeadView>,
+}
+
+/// The head that a witness has reported, or why it has not.
+#[derive(Serialize)]
+struct HeadView {
+    name: String,
+    height: Option<String>,
+    hash: Option<String>,
+    error: Option<String>,
+}
+
+impl HeadView {
+    fn new((witness, head): (&Witness, &Result<WitnessHead, WitnessCallError>)) -> Self {
+        Self {
+            name: witness.name.clone(),
+            height: head.as_ref().ok().map(|head| head.height.to_string()),
+            hash: head.as_ref().ok().map(|head| head.hash.to_string()),
+            error: head.as_ref().err().map(ToString::to_string),
+        }
+    }
+}
+
+impl fmt::Display for HeadView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.height.as_ref().zip(self.hash.as_ref()) {
+            Some((height, hash)) => write!(f, "{} {height}:{hash}", self.name),
+            None => write!(f, "{} unknown", self.name),
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -100,6 +143,7 @@ impl Witnessed {
             cosignatures,
             conflicts,
             failures,
+            heads,
             ..
         } = block_on(async {
             let collector = Collector::new(policy.clone())?;
@@ -108,8 +152,11 @@ impl Witnessed {
                 None => collector.collect_highest(timeout).await,
             })
         })?;
+        let heads = policy.witnesses().iter().zip(&heads);
+        let views = Vec::from_iter(heads.clone().map(HeadView::new));
         let Some(cosignatures) = cosignatures else {
-            let reasons = [&conflicts[..], &failures].concat().join("; ");
+            let views = Vec::from_iter(views.iter().map(|head| format!("head of {head}")));
+            let reasons = [&conflicts[..], &failures, &views].concat().join("; ");
             let text = format!("fewer than {} witnesses have cosigned: {reasons}", policy.threshold());
             return Err(if conflicts.is_empty() {
                 CliError::new(ExitKind::Unavailable, "not_witnessed", text).hint(
@@ -120,8 +167,22 @@ impl Witnessed {
                 CliError::verification("witness_conflict", text).hint(FORK_HINT)
             });
         };
-        output.warn_all(conflicts);
-        Self::verify(cosignatures, policy, block).map_err(not_witnessed)
+        output.warn_all(&conflicts);
+        output.warn_all(heads.filter_map(|(Witness { name, .. }, head)| match head {
+            Ok(head) if head.height <= cosignatures.height => None,
+            Ok(WitnessHead { height, hash, .. }) => Some(format!(
+                "{name} is ahead, at block {height}; before a forced recovery, check the survivor with \
+                 `quipu verify --expect {height}:{hash}`"
+            )),
+            Err(error) => Some(format!(
+                "{name} has not reported its head, and may hold later blocks: {error}"
+            )),
+        }));
+        Ok(Self {
+            conflicts,
+            heads: views,
+            ..Self::verify(cosignatures, policy, block).map_err(not_witnessed)?
+        })
     }
 
     /// Verifies the cosignatures in `file` offline. If `block` is given, they must be of that block.
@@ -162,11 +223,13 @@ impl Witnessed {
             })),
             listed: policy.witnesses().len(),
             cosignatures,
+            conflicts: Vec::new(),
+            heads: Vec::new(),
         })
     }
 
     pub(super) fn save(&self, path: &Path) -> Result<(), CliError> {
-        std::fs::write(path, self.cosignatures.encode()).map_err(|error| CliError::file(path, "write", &error))
+        atomic_file::write(path, &self.cosignatures.encode())
     }
 
     pub(super) const fn block(&self) -> (Height, Hash) {

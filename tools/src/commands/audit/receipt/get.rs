@@ -16,8 +16,8 @@ use super::{proven_json, proven_text};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::audit::witness::{Witnessed, cosignatures_of, read_policy, require_network};
 use crate::error::{CliError, ExitKind};
-use crate::output::Output;
 use crate::output::format::{read_block_ref, read_duration, to_json, with_fields};
+use crate::output::{Output, atomic_file};
 use crate::rpc::certification;
 use crate::rpc::certification::ProofResult;
 use crate::rpc::shards::{Rings, run_with_ledgers};
@@ -97,11 +97,11 @@ impl Get {
         // A receipt without cosignatures is still valid, but it must not replace one that has them.
         let is_kept = witnessed.is_err() && path.exists() && cosignatures.exists();
         if !is_kept {
-            std::fs::write(&path, &bytes).map_err(|error| CliError::file(&path, "write", &error))?;
+            atomic_file::write(&path, &bytes)?;
         }
         if witnessed.is_err() {
             let effect = if is_kept { "is unchanged" } else { "has no cosignatures" };
-            output.note(format_args!("note: the receipt {} {effect}", path.display()));
+            output.warn(format_args!("the receipt {} {effect}", path.display()));
         }
         let (file, length) = (path.display().to_string(), bytes.len());
         let mut json = with_fields(
@@ -114,7 +114,14 @@ impl Get {
             witnessed.save(&cosignatures)?;
             let file = cosignatures.display().to_string();
             text += &format!("\n{witnessed}\ncosignatures  {file}");
-            json = with_fields(json, [("witnessed", to_json(witnessed)), ("cosignatures", json!(file))]);
+            json = with_fields(
+                json,
+                [
+                    ("witnessed", to_json(&witnessed)),
+                    ("cosignatures", json!(file)),
+                    ("conflicts", json!(witnessed.conflicts)),
+                ],
+            );
         }
         output.done(&json, text, format!("the receipt was written to {file}"))
     }
