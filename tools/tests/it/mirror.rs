@@ -9,6 +9,7 @@ mod shards;
 mod sources;
 
 use quipu_testkit::{http, wait_for};
+use rustix::process::Signal;
 use serde_json::json;
 
 use self::database::Database;
@@ -151,6 +152,8 @@ fn following_reports_its_lag_and_ends_on_a_signal(network: &Network, databases: 
     put_and_read_back(network, databases, "followed");
     for ((mirror, address), database) in mirrors.iter().zip(databases) {
         mirror.wait_for_log("lag_seconds");
+        mirror.signal(Signal::HUP);
+        mirror.wait_for_log("SIGHUP is ignored");
         wait_for_metric(address, "height", |height| {
             Some(height) == database.height().map(|own| own as f64)
         });

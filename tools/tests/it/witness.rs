@@ -5,6 +5,7 @@ mod full_tier;
 
 use std::fs;
 
+use quipu_ledger::witness::Cosignatures;
 use quipu_testkit::{http, wait_for};
 use serde_json::Value;
 
@@ -73,12 +74,19 @@ fn witnesses_cosign_one_history_and_refuse_a_rewritten_one() {
 }
 
 fn a_receipt_needs_the_cosignatures_of_its_own_block(net: &Network) {
-    assert_eq!(signers(&receipt(net, &put(net), "first")).len(), 3);
+    let id = put(net);
+    wait_for("the spare cosignature is kept", || {
+        let signers = signers(&receipt(net, &id, "first"));
+        (signers.len() == 4).then_some(()).ok_or_else(|| signers.join(" "))
+    });
     receipt(net, &put(net), "second");
     let verify = |file: &str| format!("receipt verify first {TRUST} --cosignatures {file}");
-    let mut bytes = net.read("first.cosignatures");
-    *bytes.last_mut().unwrap() ^= 1;
-    net.write("flipped", bytes);
+    let mut cosignatures = Cosignatures::decode(&net.read("first.cosignatures")).unwrap();
+    for (index, file) in ["three", "flipped"].into_iter().enumerate() {
+        cosignatures.entries[index].1.0 ^= 1;
+        net.write(file, cosignatures.encode());
+    }
+    assert_eq!(signers(&net.ok(&verify("three"))["witnessed"]).len(), 3);
     net.write("large", [0; 5000]);
     for file in ["second.cosignatures", "flipped", "large", "first", "missing"] {
         assert!(net.run(&verify(file)).fails(3, "not_witnessed").starts_with(file));
@@ -91,7 +99,7 @@ fn a_receipt_needs_the_cosignatures_of_its_own_block(net: &Network) {
         (&network, &"7".repeat(64), "witness_policy"),
     ] {
         net.write("other.toml", policy.replace(old, new));
-        net.run("receipt verify first --genesis genesis.toml --witnesses other.toml")
+        net.run("receipt verify first --genesis genesis.toml --witnesses other.toml --cosignatures three")
             .fails(3, code);
     }
     for files in ["missing --witnesses witnesses.toml", "first --witnesses missing"] {
@@ -113,15 +121,18 @@ fn writes_go_on_without_a_feeder_and_without_witnesses(net: &Network) {
     let unlisted = format!("witness feed {POLICY} --once --key administrator.key --node node1");
     net.run(&unlisted).fails(6, "not_allowed");
     // It is refused also when a listed feeder has left it nothing to send.
-    net.run(&format!("witness feed {POLICY} --once")).expect(0);
+    net.ok("key generate reader.key");
+    net.ok("member add reader reader.key");
+    net.run(&format!("witness feed {POLICY} --once --connect-key reader.key"))
+        .expect(0);
     net.run(&unlisted).fails(6, "not_allowed");
 
     for number in 1..=4 {
         net.ok(&format!("network stop witness{number} --kill"));
     }
     let id = put(net);
-    net.run(&format!("witness get {POLICY} --out none --timeout 100ms"))
-        .fails(5, "not_witnessed");
+    let none = net.run(&format!("witness get {POLICY} --out none --timeout 100ms"));
+    assert_has(&none.fails(5, "not_witnessed"), "head of witness4 unknown");
     for name in ["witness2", "witness3", "witness4", "feeder"] {
         net.ok(&format!("network start {name}"));
     }

@@ -16,7 +16,7 @@ use quipu_ledger::sync::HeaderBatch;
 
 use super::{CosignOutcome, WitnessCallError, WitnessConnection, WitnessHead};
 use crate::backoff::Backoff;
-use crate::protocol::NodeStatus;
+use crate::protocol::{Consistency, NodeStatus};
 use crate::{Client, Reader};
 
 /// How many batches of one round may fail to raise the witness to a new height. That happens if another feeder is
@@ -27,7 +27,7 @@ const MAX_FUTILE_BATCHES: u8 = 4;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FeedError {
-    /// The node is unreachable, refuses the feeder's key, or lacks the headers.
+    /// The node is unreachable, refuses the feeder's key, lacks the headers, or does not follow the network.
     #[error("cannot read from the node: {0}")]
     Node(String),
     /// A request to the witness has failed.
@@ -102,8 +102,27 @@ impl Feeder {
     /// Runs one round: brings the witness at least to the block that the node has certified now.
     ///
     /// # Errors
-    /// [`FeedError`].
+    /// [`FeedError`]. If the node cannot show that it follows the network, the witness still gets the node's blocks,
+    /// and the round then fails with [`FeedError::Node`].
     pub async fn feed(&mut self) -> Result<(), FeedError> {
+        self.send_certified().await?;
+        self.confirm_node().await
+    }
+
+    /// Tells an idle ledger from a node that is cut off or stuck: only the former can serve a linearizable read.
+    async fn confirm_node(&self) -> Result<(), FeedError> {
+        let mut backoff = Backoff::new(self.timeout);
+        while let Err(error) = self.reader().height(Consistency::Linearizable).await {
+            if !backoff.wait().await {
+                return Err(node_error(format!(
+                    "the witness has the node's blocks, but the node may lack newer ones: {error}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn send_certified(&mut self) -> Result<(), FeedError> {
         // The node is asked first, so that a witness sees a feeder without a node as silent.
         let status = self.status().await?;
         (self.certified, self.has_leader) = (status.certified, status.leader.is_some());
@@ -179,6 +198,9 @@ impl Feeder {
     async fn status(&self) -> Result<NodeStatus, FeedError> {
         match self.reader().status().await.map_err(node_error)? {
             status if status.role == "joining" => Err(node_error("it is still in state sync")),
+            status if status.role == "retired" => Err(node_error(
+                "it was removed from the network; restart the feeder with another node",
+            )),
             status => Ok(status),
         }
     }

@@ -11,16 +11,19 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::future::{select_ok, try_join_all};
 use parking_lot::Mutex;
+use quipu_client::protocol::Consistency;
 use quipu_client::transport::tls::TlsIdentity;
 use quipu_client::witness::{FeedError, Feeder, WitnessCallError, WitnessConnection};
 use quipu_client::{Client, ReadError};
 use quipu_crypto::id::Height;
+use quipu_crypto::signer::SignerErrorKind;
 use quipu_ledger::membership::Node;
 use quipu_node::server::Shutdown;
 use serde::Serialize;
 use tokio::time::MissedTickBehavior;
 
 use self::metrics::WitnessGauges;
+use super::hangups::survive_hangups;
 use super::metrics::serve_metrics;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::audit::witness::{FORK_HINT, OTHER_POLICY_HINT, read_policy, require_network};
@@ -40,7 +43,7 @@ pub(crate) struct Feed {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     /// Bring each witness up to date once, and exit: with code 3 for a fork, 6 if a witness does not list this key, and
-    /// 5 if one is unreachable.
+    /// 5 if one is unreachable or the node does not follow the network.
     #[arg(long)]
     once: bool,
     /// Serve Prometheus metrics of lag and forks at /metrics on this TCP address.
@@ -61,11 +64,16 @@ struct StateView<'a> {
 impl Feed {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
+        if !self.once {
+            output.warn_at_once();
+            survive_hangups(output)?;
+        }
         session.require_certificates()?;
         let policy = read_policy(&self.witnesses)?;
         require_network(&policy, session.genesis.network_id())?;
+        // Witnesses authorise a feeder by the key of its connection, so `--connect-key` is only for the nodes.
         let identity =
-            TlsIdentity::new_with(session.connection_key()).map_err(|error| CliError::general("key", error))?;
+            TlsIdentity::new_with(Arc::clone(&session.key)).map_err(|error| CliError::general("key", error))?;
         let (witnesses, gauges): (Vec<_>, Vec<_>) = (policy.witnesses().iter())
             .filter_map(|it| {
                 let connection =
@@ -148,7 +156,8 @@ impl Feed {
         let membership = block.membership().filter(|_| block.hash() == in_force.hash);
         let membership = membership.ok_or_else(|| unproven(&"the node has not sent the block that holds it"))?;
         let own = membership
-            .member(&session.connection_key().public())
+            .member(&session.key.public())
+            .or_else(|| membership.member(&session.connection_key().public()))
             .map(|member| &member.organisation);
         let candidates = Vec::from_iter(membership.nodes.iter().filter(|node| match &self.node {
             Some(name) => node.name == *name,
@@ -162,11 +171,21 @@ impl Feed {
             return Err(CliError::usage(text).hint("pass a node that you trust with --node; see `quipu node list`"));
         }
         let client = &session.client_for(membership)?;
-        let ask = |node: &Node| {
-            let (reader, node) = (client.reader(timeout).node(node.slot), node.clone());
-            Box::pin(async move { reader.status().await.map(|_| node) })
+        let reader = |node: &Node| client.reader(timeout).node(node.slot);
+        // A node that is cut off still reports its status, so one that can serve a linearizable read comes first.
+        let follows = async |node: &Node| {
+            reader(node)
+                .height(Consistency::Linearizable)
+                .await
+                .map(|_| node.clone())
         };
-        let (node, _) = select_ok(candidates.into_iter().map(ask)).await?;
+        let responds = async |node: &Node| reader(node).status().await.map(|_| node.clone());
+        if candidates.len() > 1
+            && let Ok((node, _)) = select_ok(candidates.iter().map(|node| Box::pin(follows(node)))).await
+        {
+            return Ok((client.clone(), node));
+        }
+        let (node, _) = select_ok(candidates.iter().map(|node| Box::pin(responds(node)))).await?;
         Ok((client.clone(), node))
     }
 
@@ -183,6 +202,12 @@ impl Feed {
         loop {
             ticks.tick().await;
             let result = feeder.feed().await;
+            // Another round would ask the user of an agent again.
+            if let Err(FeedError::Witness(WitnessCallError::Signer(error))) = &result
+                && error.kind() == SignerErrorKind::Refused
+            {
+                return Err(error.clone().into());
+            }
             gauges.lock().record(&feeder, &result);
             let failure = result.err().map(CliError::from);
             let state = failure.as_ref().map_or("current", |failure| &failure.code);

@@ -15,6 +15,7 @@ use quipu_mirror::{FollowError, MirrorError, MirrorOptions, Target, VerifyError}
 use quipu_node::server::Shutdown;
 
 use self::report::Reporter;
+use super::hangups::survive_hangups;
 use super::metrics::serve_metrics;
 use crate::args::GlobalArgs;
 use crate::args::archive::S3Args;
@@ -59,6 +60,10 @@ impl Mirror {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let target = Target::parse(&self.target, self.schema.as_deref())?;
         let target = target.with_password(self.password_file.as_deref())?;
+        if self.follow {
+            output.warn_at_once();
+            survive_hangups(output)?;
+        }
         let mut options = MirrorOptions::default();
         (options.follow, options.contacts) = (self.follow, global.contacts());
         options.timeout = global.timeout.unwrap_or(RETRY_TIMEOUT);

@@ -16,6 +16,7 @@ use quipu_node::server::metrics::render;
 use serde_json::json;
 
 use self::metrics::{METRICS, RelayStats};
+use super::hangups::survive_hangups;
 use super::metrics::serve_metrics;
 use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
@@ -47,6 +48,10 @@ pub(crate) struct Relay {
 
 impl Relay {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        if !self.once {
+            output.warn_at_once();
+            survive_hangups(output)?;
+        }
         self.ledgers.run(global, READ_TIMEOUT, async |ledgers| {
             if self.once {
                 return relay_once(ledgers, output).await;

@@ -85,6 +85,8 @@ fn a_ledger_that_is_down_keeps_only_its_own_locks() {
     });
     let errors = metric("errors_total");
     assert!(errors > 0, "the intent cannot end on the third ledger");
+    // The metrics below show that the relayer survives this.
+    relay.signal(Signal::HUP);
     signal(&south, Signal::CONT);
     wait_until("the third has none", || in_doubt(&net, "south") == 0);
     // A slow commit may take effect after the relayer has counted a timeout.

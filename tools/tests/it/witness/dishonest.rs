@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use quipu_client::protocol::ResponseBody;
+use quipu_client::protocol::{ResponseBody, Unavailable};
 use quipu_client::transport::frame::{FrameReader, framed};
 use quipu_client::transport::tls::TlsIdentity;
 use quipu_client::witness::protocol::{ALPN, MAX_FRAME_BYTES, Request, Response, WitnessHead};
@@ -61,6 +61,7 @@ fn one_lying_or_silent_witness_hinders_no_other() {
         let highest = net.ok(&format!("witness get {POLICY} --out highest --timeout 60s"));
         assert_eq!(signers(&highest), ["witness2", "witness3", "witness4"]);
         assert!(number(&highest["height"]) >= number(&witnessed["height"]));
+        highest
     };
 
     let conflict = Response::Conflict { hash: Hash::ZERO };
@@ -97,10 +98,26 @@ fn one_lying_or_silent_witness_hinders_no_other() {
         the_others_cosign(&id);
     }
 
+    // A witness that is left behind on another branch has no block at the cosigned height.
+    *lie.lock().unwrap() = Box::new(move |request| match request {
+        Request::Cosign { .. } => Some(Response::Behind { height: Height::ZERO }),
+        _ => Some(head(Height(1), Hash::ZERO)),
+    });
+    wait_for("the conflict is reported", || {
+        let highest = net.ok(&format!("witness get {POLICY} --out highest"));
+        let conflict = highest["conflicts"][0].as_str().unwrap_or_default();
+        let is_reported = conflict.starts_with("witness1 has another block 1 than witness2");
+        (is_reported && highest["heads"][0]["height"] == "1")
+            .then_some(())
+            .ok_or_else(|| highest.to_string())
+    });
+
     *lie.lock().unwrap() = Box::new(|_| None);
     net.ok("network start feeder");
     wait_for_gauge(net, "witness_up", "witness2", |up| up == 1);
-    the_others_cosign(&put(net));
+    let highest = the_others_cosign(&put(net));
+    assert_eq!(highest["heads"][3]["name"], "witness4");
+    assert!(highest["heads"][0]["height"].is_null() && highest["heads"][0]["error"].is_string());
     wait_for_gauge(net, "lag_seconds", "witness1", |lag| lag > 0);
     let log = net.read_text("feeder/feeder.log");
     let (_, last_run) = log.rsplit_once("feeding 4").unwrap();
@@ -135,6 +152,17 @@ fn the_feeder_sends_only_what_its_node_has_executed() {
     script.lock().unwrap().edit = None;
     assert_eq!(net.ok(&feed)["state"], "current");
     receipt(net, &id, "receipt");
+
+    // A node that is cut off or stuck still reports its status and its old headers.
+    script.lock().unwrap().edit = Some(Box::new(|response| {
+        if let ResponseBody::Value { .. } = response {
+            *response = ResponseBody::Unavailable(Unavailable::NoLeader);
+        }
+    }));
+    wait_for("the feeder has noticed it", || {
+        let message = net.run(&format!("{feed} --timeout 300ms")).expect(5).error().1;
+        message.contains("may lack newer ones").then_some(()).ok_or(message)
+    });
 
     // A node without a leader may be cut off, so a witness that has all of its blocks still counts as lagging.
     script.lock().unwrap().edit = Some(Box::new(|response| {

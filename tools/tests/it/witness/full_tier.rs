@@ -1,6 +1,7 @@
 //! Witnesses together with shards, membership changes, pruning, state sync and backups.
 
 use quipu_testkit::{Process, deleted_below, wait_until};
+use rustix::process::Signal;
 
 use super::*;
 use crate::organisations;
@@ -52,6 +53,7 @@ fn a_feeder_stays_with_its_node_until_its_key_is_revoked() {
         wait_until(text, || net.read_text("states.log").contains(text));
     };
     wait_for_line("witness1: current");
+    feeder.signal(Signal::HUP);
     net.ok(&format!("network stop {node}"));
     receipt(net, &put(net), "receipt");
 
@@ -73,6 +75,82 @@ fn a_feeder_stays_with_its_node_until_its_key_is_revoked() {
     wait_for_line("refused the connection");
     net.run(&feed).fails(6, "stranger");
     assert!(feeder.terminate().success());
+}
+
+#[test]
+#[ignore = "full tier"]
+fn a_feeder_reports_that_its_node_was_removed() {
+    let net = &Network::created(2);
+    start_witnesses(net, 1);
+    let mut feed = net.plain(&words(&format!("witness feed {POLICY} --node node2")));
+    let states = fs::File::create(net.path("states.log")).unwrap();
+    let _feeder = Process::adopt(feed.stdout(states).spawn().unwrap());
+    let wait_for_line = |text| wait_until(text, || net.read_text("states.log").contains(text));
+    wait_for_line("witness1: current");
+    net.ok("node remove node2 --timeout 60s");
+    wait_for_line("witness1: node_failed");
+}
+
+/// Follows "Forced recovery" in `docs/witnesses.md`.
+#[test]
+#[ignore = "full tier"]
+fn the_heads_show_which_witnesses_will_follow_a_forced_recovery() {
+    let net = &Network::created(2);
+    start_witnesses(net, 4);
+    put(net);
+    net.ok("network stop feeder");
+    let feed = format!("witness feed {POLICY} --once --node node2");
+    net.run(&feed).expect(0);
+    net.ok("network stop node2");
+    net.copy("node2", ".survivor");
+    net.ok("network start node2");
+    // Only witness1 gets the blocks that the survivor lacks.
+    let policy = net.read_text("witnesses.toml");
+    let only_first = policy
+        .replace("address", "# address")
+        .replacen("# address", "address", 1);
+    net.write("first.toml", only_first);
+    put(net);
+    put(net);
+    net.ok("witness feed --witnesses first.toml --once --node node2");
+    net.ok_all(&["network stop node1", "network stop node2"]);
+    fs::remove_dir_all(net.path("node2")).unwrap();
+    fs::rename(net.path(".survivor"), net.path("node2")).unwrap();
+
+    let get = format!("witness get {POLICY} --out highest");
+    assert_has(&net.run_text(&get).expect(0).err, "witness1 is ahead");
+    net.ok(&format!("verify node2 {TRUST} --cosignatures highest"));
+    let exits = Vec::from_iter(net.ok(&get)["heads"].rows().iter().map(|head| {
+        let (height, hash) = (text(&head["height"]), text(&head["hash"]));
+        net.run(&format!("verify node2 --genesis genesis.toml --expect {height}:{hash}"))
+            .code
+            .unwrap()
+    }));
+    assert_eq!(exits, [3, 0, 0, 0]);
+
+    let advice = daemon(net.dir(), &words("recover --dir node2 --request go-on")).expect(0);
+    assert_has(&advice.out, "quipu witness get");
+    net.ok("request sign go-on");
+    daemon(net.dir(), &words("recover --dir node2 --signed go-on")).expect(0);
+    net.ok("network start node2");
+    let id = put(net);
+    assert!(net.run(&feed).fails(3, "fork").starts_with("witness1"));
+    assert_eq!(
+        signers(&receipt(net, &id, "receipt")),
+        ["witness2", "witness3", "witness4"]
+    );
+    wait_for("both commands report the conflict", || {
+        let results = [
+            net.ok(&get),
+            net.ok(&format!("receipt get {id} {POLICY} --out receipt")),
+        ];
+        let is_reported = |result: &Value| result["conflicts"].to_string().contains("witness1 has another block");
+        results
+            .iter()
+            .all(is_reported)
+            .then_some(())
+            .ok_or_else(|| format!("{results:?}"))
+    });
 }
 
 #[test]
