@@ -16,7 +16,6 @@ use quipu_client::transport::tls::TlsIdentity;
 use quipu_client::witness::{FeedError, Feeder, WitnessCallError, WitnessConnection};
 use quipu_client::{Client, ReadError};
 use quipu_crypto::id::Height;
-use quipu_crypto::signer::SignerErrorKind;
 use quipu_ledger::membership::Node;
 use quipu_node::server::Shutdown;
 use serde::Serialize;
@@ -31,6 +30,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::to_json;
 use crate::session::Session;
+use crate::session::keys::until_declined;
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -111,7 +111,12 @@ impl Feed {
         if self.once {
             return session.run(feed_all);
         }
-        session.run(async { Shutdown::listen()?.run_until(feed_all).await.unwrap_or(Ok(())) })
+        session.run(async {
+            Shutdown::listen()?
+                .run_until(until_declined(feed_all))
+                .await
+                .unwrap_or(Ok(()))
+        })
     }
 
     /// Like [`Self::find_node`], but without `--once` it waits for a network that is down.
@@ -202,12 +207,6 @@ impl Feed {
         loop {
             ticks.tick().await;
             let result = feeder.feed().await;
-            // Another round would ask the user of an agent again.
-            if let Err(FeedError::Witness(WitnessCallError::Signer(error))) = &result
-                && error.kind() == SignerErrorKind::Refused
-            {
-                return Err(error.clone().into());
-            }
             gauges.lock().record(&feeder, &result);
             let failure = result.err().map(CliError::from);
             let state = failure.as_ref().map_or("current", |failure| &failure.code);

@@ -23,6 +23,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::session::READ_TIMEOUT;
 use crate::session::archive::ArchiveAccess;
+use crate::session::keys::until_declined;
 use crate::session::ledgers::LedgerArgs;
 
 /// How long the mirror retries without progress, unless `--timeout` is given.
@@ -80,8 +81,14 @@ impl Mirror {
             let shutdown = Shutdown::listen()?;
             let scraped = Arc::clone(&mirror);
             let _server = serve_metrics(self.metrics, move || metrics::render(&scraped))?;
+            let run = async {
+                mirror
+                    .run(ledgers)
+                    .await
+                    .map_err(|(ledger, error)| describe(error, &ledger, &target))
+            };
             let result = tokio::select! {
-                result = mirror.run(ledgers) => result.map_err(|(ledger, error)| describe(error, &ledger, &target)),
+                result = until_declined(run) => result,
                 never = reporter.show_progress(&mirror) => match never {},
                 () = shutdown.requested() => self.on_signal(),
             };

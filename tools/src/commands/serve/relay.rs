@@ -23,6 +23,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::read_duration;
 use crate::session::READ_TIMEOUT;
+use crate::session::keys::until_declined;
 use crate::session::ledgers::LedgerArgs;
 
 /// The pause between two passes.
@@ -57,7 +58,8 @@ impl Relay {
                 return relay_once(ledgers, output).await;
             }
             // A pass can stop anywhere, because all its progress is in the ledgers.
-            let result = Shutdown::listen()?.run_until(self.keep_relaying(ledgers, output)).await;
+            let relaying = until_declined(self.keep_relaying(ledgers, output));
+            let result = Shutdown::listen()?.run_until(relaying).await;
             result.unwrap_or(Ok(()))
         })
     }
