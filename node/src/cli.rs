@@ -359,7 +359,7 @@ fn print_stdout(text: &str) -> anyhow::Result<()> {
 
 /// Prints the error to stderr.
 pub(crate) fn print_error(error: &anyhow::Error) {
-    logging::print_line(&format!("quipu-node: {}", redact::keys(&format_error_chain(error))));
+    logging::print_line(&format!("quipu-node: {}", redact::error(&format_error_chain(error))));
 }
 
 /// Formats an error with its causes, omitting those that its message already includes.

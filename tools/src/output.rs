@@ -182,7 +182,7 @@ impl Output {
             // Any error may quote an argument or a line that is a secret key by mistake.
             let failure = &failure
                 .clone()
-                .with_message(redact::keys(&failure.message))
+                .with_message(redact::error(&failure.message))
                 .hint(redact::keys(&failure.hint));
             let object = WARNINGS.lock().add_to(&error_object(failure)).into_owned();
             let mut err = io::stderr().lock();

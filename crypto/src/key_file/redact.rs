@@ -44,6 +44,17 @@ pub fn keys_and_seeds(text: &str) -> String {
     })
 }
 
+/// Like [`keys`], for any error message. In one of the form `PATH: no such file`, it also replaces a path that is a seed.
+#[must_use]
+pub fn error(message: &str) -> String {
+    match message.split_once(": ") {
+        Some((path, cause)) if keys_and_seeds(path) == PLACEHOLDER && cause.to_lowercase().contains("no such ") => {
+            format!("{PLACEHOLDER}: {}", keys_and_seeds(cause))
+        }
+        _ => keys(message),
+    }
+}
+
 /// `skip` returns the text after a key, if its argument starts with one.
 fn replace(text: &str, skip: fn(&str) -> Option<&str>) -> String {
     let (mut shown, mut rest) = (String::new(), text.chars());

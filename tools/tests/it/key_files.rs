@@ -116,6 +116,7 @@ fn a_secret_key_in_the_wrong_place_is_not_printed() {
         check(quipu(dir.path(), &["key", "show", secret]));
         check(quipu(dir.path(), &["key", "agent", secret]));
         check(daemon(dir.path(), &["run", secret]));
+        check(said(command(dir.path(), &["get", "a"]).env("QUIPU_NETWORK", secret)));
     }
     check(quipu(dir.path(), &["key", "generate", &age]));
     check(said(

@@ -76,6 +76,7 @@ impl OrganisationArgs {
 /// Splits `NAME=KEY[:ROLE,ROLE]` into name, key and roles.
 fn parse_member_option(member: &str) -> Result<(&str, &str, Vec<&str>), CliError> {
     let (name, rest) = member.split_once('=').ok_or_else(|| {
+        let member = quipu_crypto::key_file::redact::keys_and_seeds(member);
         CliError::usage(format!("--member '{member}' is not NAME=KEY or NAME=KEY:ROLE,ROLE"))
             .hint("for example --member clerk=clerk.key:writer")
     })?;
