@@ -460,6 +460,21 @@ def _operation_json(operation: Any) -> dict[str, Any]:
     return {"kind": kind, "namespace": namespace, "key": {"hex": key.hex()}} | value
 
 
+def _has_plain_value(operation: Any) -> bool:
+    """Whether the operation puts or compares a value that is none of the public records of a private namespace."""
+    match operation:
+        case ["put", [_, bytes(key), bytes(value)]] | ["require", [_, bytes(key), ["value", bytes(value)]]]:
+            if key.startswith(b".access/"):
+                return b'"owner"' not in value
+            return not key.startswith(b".reader/") and not re.fullmatch(rb"sha256:[0-9a-f]{64}", value)
+    return False
+
+
+def _admits_only_hashes(found: Any) -> bool:
+    """Whether the rules that a node has sent are those of a private namespace."""
+    return any(rule["name"] == "private-value" and "^sha256:" in rule["check"] for rule in found["rules"])
+
+
 def _needs_other_reads(failed: Failed, given: int) -> bool:
     """Whether a transaction failed because of the declared reads that follow its first `given` operations."""
     if failed.operation is None or failed.result["reason"] != "requirement_failed":
@@ -859,6 +874,8 @@ class Client:
     _expiry_basis_until = -math.inf  # the monotonic time at which `lifetime` and `chain_time` must be read again
     _reading: frozenset[str] = frozenset()  # the namespaces whose rules read other keys, as far as the client knows
     _reading_until = -math.inf  # the monotonic time at which that is outdated
+    _listed: frozenset[str] | None = None  # the namespaces that the client has heard of
+    _ordinary: frozenset[str] = frozenset()  # those of `_reading` that are not private
 
     def __init__(
         self,
@@ -926,6 +943,7 @@ class Client:
         if lifetime is None:
             self._read_expiry_basis()
             lifetime = self.lifetime = self.lifetime or self.probe_lifetime()
+        self._refuse_plain_values(operations, is_offline=True)
         expires_at = int((max(time.time(), self.chain_time) + lifetime) * 1000)
         return sign(network, self.key, operations, memo=memo, expires_at=expires_at)
 
@@ -943,6 +961,7 @@ class Client:
             if self.key is not None:
                 self.network_id()
                 self._read_expiry_basis()
+                self._refuse_plain_values(operations, is_offline=self._listed is None)
             # A caller that does not wait would never learn of new rules from a failure.
             reads = self._missing_reads(operations) if self._may_read(operations, is_blind=wait == "none") else []
             if previous and previous.detail == "undeclared_read" and reads == previous_reads:
@@ -969,7 +988,34 @@ class Client:
         """The operations, followed by a `require` for each other key that rules read on the current state. Pass them to
         `sign`; `submit` does this by itself."""
         given = _flattened(operations)
+        self._refuse_plain_values(given)
         return given + self._missing_reads(given)
+
+    def _refuse_plain_values(self, operations: list[Any], *, is_offline: bool = False) -> None:
+        """Raises `Refused` for a plain value in a private namespace, because a transaction that its rules refuse stays
+        in the chain. If `is_offline`, no node needs to respond."""
+        names = {operation[1][0] for operation in operations if _has_plain_value(operation)}
+        names = {name for name in names if name != "quipu.system" and not name.endswith((".owner", ".balance"))}
+        # A description that lists no namespace is not worth reading again.
+        if names - (self._listed or set()) and self._listed != frozenset() and not is_offline:
+            try:
+                self._note_rules(self.ask("/v1/network"))  # a namespace may be new
+            except Busy:
+                raise
+            except (Refused, BadResponse, CutOff):
+                self._listed = frozenset(names).union(self._listed or ())  # a proxy may pass on only transactions
+        for name in (names & self._reading) - self._ordinary:
+            path = f"/v1/rules/{'=' if name in ('.', '..') else ''}{in_url(name)}"
+            if is_offline:
+                is_private = self._first_valid(path, lambda data: _admits_only_hashes(read_json(data)), raw=False)
+            else:
+                is_private = _admits_only_hashes(self.ask(path))
+            if is_private:
+                text = f"namespace {name} is private, and every member could read a plain value in the chain"
+                hint = "nothing was sent; store it with `quipu private put`, or under /v1/private of the gateway"
+                raise Refused(422, {"code": "plain_value", "detail": text, "hint": hint})
+            if is_private is not None:
+                self._ordinary |= {name}
 
     def _missing_reads(self, operations: list[Any]) -> list[Any]:
         request = {"sender": public_key(self.key), "operations": [*map(_operation_json, operations)]}
@@ -995,13 +1041,17 @@ class Client:
         """Takes the namespaces whose rules read other keys from the description of the network, and returns it."""
         with contextlib.suppress(*_MALFORMED):
             self._reading = frozenset(one["name"] for one in network["namespaces"] if one.get("rules", {}).get("reads"))
+            self._listed = frozenset(one["name"] for one in network["namespaces"]).union(self._listed or ())
+            self._ordinary = frozenset()
         self._reading_until = time.monotonic() + _RULES_MAX_AGE
         return network
 
     def _submit_once(self, operations: list[Any], memo: str | bytes, lifetime: float | None, wait: str) -> Any:
         first = (self.lifetime or LIFETIME) if lifetime is None else lifetime
         try:
-            return self.send(self.sign(*operations, memo=memo, lifetime=first), wait)
+            signed, wait = self.sign(*operations, memo=memo, lifetime=first), _checked_wait(wait)
+            self._refuse_plain_values(operations)  # a client that was given the network's id has asked nothing so far
+            return self.send(signed, wait)
         except Refused as refused:
             if self._verifies():
                 # No proof shows that a transaction is absent from the chain, so only the next write can be corrected.
@@ -1528,6 +1578,7 @@ _SHAPES = {
     f"POST {_TRY_RULES}": {"reads": [{"namespace": str, "key": str | bytes, "present": bool}]},
     "GET /v1/transactions/[^/]+": {"id": str, "status": str},
     "GET /v1/network": {"network": "[0-9a-f]{64}", "max_lifetime_ms?": _NUMBER},
+    "GET /v1/rules/.+": {"rules": [{"name": str, "check": str}]},
     "GET /v1/blocks": {"blocks": [{"time": _NUMBER}]},
     "GET /v1/state/[^/]+|GET /v1/shards/[^/]+/keys": _PAGE | {"entries": [{"key": str | bytes}]},
     "GET /v1/state/.+": {"value": str | bytes},

@@ -51,6 +51,17 @@ class Rules(unittest.TestCase):
         bodies, self.gateway.signed = self.gateway.signed, []
         return "".join("t" if body.startswith(b"{") else "S" for body in bodies)
 
+    def test_no_plain_value_is_sent_to_a_private_namespace(self):
+        client, plain = self.behind({}), quipu.put("price", "212", "secrets")
+        guess = quipu.put("py-guess", "1", "orders"), quipu.require("price", {"value": "212"}, "secrets")
+        unasked = quipu.Client(self.gateway.url, key=client.key, network=client.network_id())
+        for call in unasked.submit, client.submit, client.sign, client.declare_reads:
+            for operations in plain, list(guess):
+                with self.assertRaises(quipu.Refused) as caught:
+                    call(operations)
+                self.assertEqual(caught.exception.code, "plain_value")
+        self.assertEqual(self.posts(), "")
+
     def test_the_example_rules_accept_and_refuse(self):
         failed = pickle.loads(pickle.dumps(self.refused("order-exists", self.client.submit, shipment(1, "none"))))
         self.assertEqual(failed.rule, {"namespace": "trade", "name": "order-exists", "message": NO_ORDER})

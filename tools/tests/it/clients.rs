@@ -236,6 +236,7 @@ const SET_RULES: &str = r#"
     quipu rules set "$CHECKOUT/tools/data/trade-rules.toml" --namespace trade --this-shard
     sed "s/'orders'/'default'/" "$CHECKOUT/tools/data/trade-rules.toml" > sharded.toml
     quipu rules set sharded.toml --namespace default
+    quipu private init --namespace secrets --identity secrets.identity --this-shard
     cat > limit.toml <<'END'
 [rule.limit]
 check = "!has(new.amount) || new.amount <= get('orders', new.asset).limit"

@@ -17,6 +17,7 @@ import {
   operationsOf,
   toBytes,
 } from "./operations.js";
+import { segment } from "./owners.js";
 import { checkedWindow, pipeline } from "./pipeline.js";
 import { reverseQuery } from "./parameters.js";
 import { expectWholeProof } from "./proof.js";
@@ -314,7 +315,41 @@ export class Client {
       if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
       else this.#lifetimeMs ??= (await this.#probe()) ?? LIFETIME_MS;
     }
+    this.#network ??= this.publicKey === undefined ? undefined : (await this.network()).network;
+    await this.#refusePlainValues(operations, true);
     return this.#sign(operations, options);
+  }
+
+  /**
+   * Throws `Refused` for a plain value in a private namespace, because a transaction that its rules refuse stays in the
+   * chain. If `isOffline`, no node needs to respond.
+   */
+  async #refusePlainValues(operations: Operation[], isOffline = false): Promise<void> {
+    const name = await this.#reading.exposed(
+      operations,
+      async () => {
+        if (isOffline) return true;
+        // A proxy may pass on nothing but transactions.
+        const isBlocked = (error: unknown) =>
+          error instanceof BadResponse ||
+          (error instanceof Refused && !isPassing(error)) ||
+          (error instanceof TypeError && mayHaveArrived(error));
+        return this.#json("/v1/network").then(
+          (network) => Boolean(this.#reading.note(network)),
+          (error) => (isBlocked(error) ? false : Promise.reject(error)),
+        );
+      },
+      (namespace) => {
+        const path = `/v1/rules/${segment(namespace)}`;
+        return isOffline ? this.impatient().#json(path).catch(() => null) : this.#json(path);
+      },
+    );
+    if (name === undefined) return;
+    throw new Refused(422, {
+      code: "plain_value",
+      detail: `namespace ${name} is private, and every member could read a plain value in the chain`,
+      hint: "nothing was sent; store it with `quipu private put`, or under /v1/private of the gateway",
+    });
   }
 
   /** Reads the lifetime limit and the chain's verified time, if they are due. */
@@ -409,6 +444,7 @@ export class Client {
   async declareReads(operations: Operation | Operation[]): Promise<Operation[]> {
     const [given, sender] = [checkedOperations(operations), this.publicKey];
     if (sender === undefined) throw new Error("to declare reads, a client needs a key: new Client(url, { key })");
+    await this.#refusePlainValues(given);
     try {
       return [...given, ...requiresOf(await this.#json(TRY_RULES, {}, dryRunRequest(sender, given)))];
     } catch (error) {
@@ -420,12 +456,14 @@ export class Client {
   }
 
   async [WITH_READS](operations: Operation[], isBlind = false): Promise<Operation[]> {
+    if (this.publicKey !== undefined) await this.#refusePlainValues(operations, !this.#reading.isKnown);
     const mayRead = await this.#reading.cover(operations, isBlind, () => this.#probe());
     return mayRead ? this.declareReads(operations) : operations;
   }
 
   async #submitOnce(several: Operation[], options: Submitting): Promise<Result> {
     const signed = await this.#sign(several, options);
+    await this.#refusePlainValues(several); // a client that was given the network's id has asked nothing so far
     const lifetimeMs = this.#lifetimeMs ?? LIFETIME_MS;
     try {
       return await this.send(signed, options.wait);

@@ -14,6 +14,11 @@ const MAX_AGE_MS = 60_000;
 /** The namespaces whose rules read other keys, as far as a client knows. Writes to the others need no dry run. */
 export class ReadingNamespaces {
   #names = new Set<string>();
+  /** The namespaces that the client has heard of. */
+  #listed = new Set<string>();
+  /** Those of `#names` that are not private. */
+  #ordinary = new Set<string>();
+  #isDescribed = false;
   #validUntil = 0;
   /** The latest refresh, which concurrent writes share. */
   #refreshed: Promise<unknown> | undefined;
@@ -22,12 +27,43 @@ export class ReadingNamespaces {
   note<T extends Record<string, unknown>>(network: T): T {
     const namespaces = Array.isArray(network.namespaces) ? network.namespaces : [];
     this.#names = new Set(namespaces.filter((one) => one?.rules?.reads).map(({ name }) => name));
+    namespaces.forEach((one) => this.#listed.add(one?.name));
+    [this.#ordinary, this.#isDescribed] = [new Set(), true];
     this.#validUntil = performance.now() + MAX_AGE_MS;
     return network;
   }
 
+  get isKnown(): boolean {
+    return this.#isDescribed || this.#listed.size > 0;
+  }
+
   add(namespace: string): void {
     this.#names.add(namespace);
+  }
+
+  /**
+   * The private namespace for which the operations have a plain value, if there is one. `refresh` is called if a
+   * namespace may be new, and resolves to false if asking again is useless. `readRules` resolves to null if no node has
+   * responded.
+   */
+  async exposed(
+    operations: Operation[],
+    refresh: () => Promise<boolean>,
+    readRules: (namespace: string) => Promise<{ rules: { name: string; check: string }[] } | null>,
+  ): Promise<string | undefined> {
+    const all = new Set(operations.filter(hasPlainValue).map(([, { namespace }]) => namespace));
+    const names = [...all].filter((name) => !/^quipu\.system$|\.(owner|balance)$/.test(name));
+    // A description that lists no namespace is not worth reading again.
+    const mayBeNew = (name: string) => !this.isKnown || (this.#listed.size > 0 && !this.#listed.has(name));
+    if (names.some(mayBeNew) && !(await refresh())) {
+      names.forEach((name) => this.#listed.add(name));
+    }
+    for (const name of names.filter((name) => this.#names.has(name) && !this.#ordinary.has(name))) {
+      const found = await readRules(name);
+      if (found?.rules.some((rule) => rule.name === "private-value" && rule.check.includes("^sha256:"))) return name;
+      if (found) this.#ordinary.add(name);
+    }
+    return undefined;
   }
 
   /** Whether the operations write in one of them. An outdated yes is checked again, and a no only if `isBlind`. */
@@ -41,6 +77,17 @@ export class ReadingNamespaces {
     await this.#refreshed;
     return isCovered();
   }
+}
+
+/** Whether the operation puts or compares a value that is none of the public records of a private namespace. */
+function hasPlainValue([kind, fields]: Operation): boolean {
+  const condition = kind === "require" ? fields.condition : undefined;
+  const bytes = kind === "put" ? fields.value : condition?.[0] === "value" ? condition[1] : undefined;
+  if (bytes === undefined) return false;
+  const text = (data: Uint8Array) => new TextDecoder("utf-8", { ignoreBOM: true }).decode(data);
+  const key = text(fields.key);
+  if (key.startsWith(".access/")) return !text(bytes).includes('"owner"');
+  return !key.startsWith(".reader/") && !(bytes.length === 71 && /^sha256:[0-9a-f]{64}$/.test(text(bytes)));
 }
 
 /** The body of a dry run, which ignores conditions. */

@@ -21,6 +21,7 @@ const SHAPES: [RegExp, Shape][] = [
   [/^POST \/v1\/rules\/try$/, { reads: [{ namespace: text, key: data, present: flag }] }],
   [/^GET \/v1\/transactions\/[^/]+$/, { id: text, status: text }],
   [/^GET \/v1\/network$/, { network: matching(/^[0-9a-f]{64}$/) }],
+  [/^GET \/v1\/rules\//, { rules: [{ name: text, check: text }] }],
   [/^GET \/v1\/blocks$/, { blocks: [{ time: number }] }],
   [/^GET \/v1\/(state\/[^/]+|shards\/[^/]+\/keys)$/, { ...page, entries: [{ key: data }] }],
   [/^GET \/v1\/state\//, { value: data }],

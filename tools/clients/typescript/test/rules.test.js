@@ -43,6 +43,19 @@ function intercept(t, lies) {
 
 if (NODE) await connect().submit([put(ORDER, "{}", "orders"), put("TS", '{"limit": 500}', "orders")]);
 
+test("no plain value is sent to a private namespace", live, async (t) => {
+  const [client, posts] = [connect(), intercept(t, {})];
+  const unasked = connect(undefined, { network: (await connect().network()).network });
+  const guess = [put("ts-guess", "1", "orders"), require("price", { value: "212" }, "secrets")];
+  for (const operations of [[put("price", "212", "secrets")], guess]) {
+    await assert.rejects(unasked.submit(operations), { code: "plain_value" });
+    for (const call of ["submit", "sign", "declareReads"]) {
+      await assert.rejects(client[call](operations), { code: "plain_value" });
+    }
+  }
+  assert.equal(posts(), "");
+});
+
 test("the example rules accept and refuse", live, async () => {
   const [client, ben] = [connect(), connect("ben.key")];
   const { rule, message } = await refused("order-exists", client.submit(shipment(1, { order: "none" })));

@@ -237,6 +237,7 @@ class Shards:
         reads = {}
         for network, operations in legs.items():
             client = self._routes.client(network)
+            client._refuse_plain_values(operations)
             reads[network] = client._missing_reads(operations) if client._may_read(operations) else []
         return reads
 
