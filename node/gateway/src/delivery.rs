@@ -25,7 +25,7 @@ use std::time::Duration;
 use axum::http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use quipu_client::linked::{Ledgers, LinkedError, Written};
-use quipu_client::{ClientError, Journal, ReadError, SignedWrite, WriteError};
+use quipu_client::{ClientError, Journal, ReadError, SendError, SignedWrite, WriteError};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::operation::Operation;
 use quipu_node::server::{Problem, ProblemType};
@@ -219,7 +219,16 @@ async fn deliver(
         None => {
             let ledger = ledgers.first();
             let writer = ledger.writer().with_memo(write.memo).with_journal(journal);
-            match Box::pin(writer.apply(&write.operations)).await {
+            // A repeat sends a stored transaction unchecked, so none is signed until the namespaces are known.
+            let applied = match ledger
+                .client
+                .refuse_plain_values(&write.operations, ledger.timeout)
+                .await
+            {
+                Ok(()) => Box::pin(writer.apply(&write.operations)).await,
+                Err(error) => Err(SendError::from(error).into()),
+            };
+            match applied {
                 Ok(applied) => Ok(Written::Transaction(ledger.clone(), applied)),
                 Err(error) => Err(LinkedError::Write(ledger.name.clone(), error)),
             }
