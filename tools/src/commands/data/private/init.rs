@@ -23,6 +23,8 @@ use crate::session::{SUBMIT_TIMEOUT, Session};
 
 const LOST_KEY_WARNING: &str = "this file lacks the previous key, which opens the existing values; if you \
                                 still have that identity file, put its lines at the top of this one";
+const RETIRED_KEY_WARNING: &str = "the last key of the identity file has been replaced before, so it was not \
+                                   published again; move the current key to the end, or add a new one with --rotate";
 
 #[derive(Args, Debug)]
 pub(crate) struct Init {
@@ -91,13 +93,20 @@ impl Init {
                     output.warn(LOST_KEY_WARNING);
                     warnings.push(LOST_KEY_WARNING);
                 } else {
-                    output.note(
-                        "note: update every copy of the identity file; run `init` in other namespaces that use it",
-                    );
+                    output.warn("update every copy of the identity file; run `init` in other namespaces that use it");
                 }
             }
             let applied = private.publish(&identity, self.rotate).await?;
-            Ok((applied, private.organisation().to_owned(), identity.recipient()))
+            let (organisation, mut recipient) = (private.organisation().to_owned(), identity.recipient());
+            if applied.is_none()
+                && let Some(kept) = private.recipient(&organisation).await?
+                && kept != recipient
+            {
+                output.warn(RETIRED_KEY_WARNING);
+                warnings.push(RETIRED_KEY_WARNING);
+                recipient = kept;
+            }
+            Ok((applied, organisation, recipient))
         })?;
         let text = format!(
             "the recipient of {} in namespace {name} is {recipient}",
