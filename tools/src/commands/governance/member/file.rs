@@ -190,7 +190,7 @@ fn read_key(text: &str, dir: &Path) -> Result<PublicKey, MemberRowError> {
         Some(key) => key,
         None if text.is_empty() => return Err(MemberRowError::NoKey),
         None if !path.is_file() => {
-            return Err(MemberRowError::UnknownKey(text.to_owned()));
+            return Err(MemberRowError::UnknownKey(key_file::redact::keys_and_seeds(text)));
         }
         None => key_file::read_public(&path)
             .map_err(MemberRowError::KeyFile)?
