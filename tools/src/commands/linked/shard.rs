@@ -402,7 +402,7 @@ impl Remove {
                 return Err(refusal("is not a shard of this namespace"));
             }
             if network == ledgers.first().network() {
-                output.note("this shard is the --network; commands need another shard for that once it is stopped");
+                output.warn("this shard is the --network; commands need another shard for that once it is stopped");
             }
             let mut members = ring.ledgers.clone();
             if !progress.is_down(network) && shards.ledger(network).await.is_ok() {

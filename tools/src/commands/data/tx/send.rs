@@ -224,7 +224,7 @@ impl Sender<'_> {
             .await;
         let is_confirmed = status == delivery.status;
         if !is_confirmed {
-            (self.output).note("warning: a node's answer differed from the verified receipt, which is reported here");
+            (self.output).warn("a node's answer differed from the verified receipt, which is reported here");
         }
         Ok(Executed {
             status,

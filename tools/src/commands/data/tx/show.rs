@@ -129,7 +129,7 @@ impl Show {
         });
         match &signed {
             Some(signed) => show_unexecuted(json, signed, output)?,
-            None if output.is_json() => output.line(json)?,
+            None if output.is_json() => output.data(&json, "")?,
             None => {}
         }
         let hint = match code {
@@ -200,19 +200,18 @@ fn show_executed(
 ) -> Result<(), CliError> {
     let details = origin.map(|origin| origin.lines(status.outcome)).unwrap_or_default();
     let place = shard.map(|name| format!("  on {name}")).unwrap_or_default();
+    if origin.is_none() {
+        output.warn(format_args!(
+            "the time, sender and operations are not known: block {} is pruned, or not fetched yet, on every node that \
+             answered",
+            status.version.height
+        ));
+    }
     output.data(
         &with_shard(
             with_detail(TransactionOrigin::transaction_json(origin, status), detail, rule),
             shard,
         ),
         outcome_text(status, detail, rule, &[]) + &place + &details,
-    )?;
-    if origin.is_none() {
-        output.note(format_args!(
-            "the time, sender and operations are not known: block {} is pruned, or not fetched yet, on every node that \
-             answered",
-            status.version.height
-        ));
-    }
-    Ok(())
+    )
 }

@@ -71,7 +71,7 @@ impl Submit {
         }
         if reader.torn() {
             output
-                .note("ignoring the incomplete last line of the file: its write was interrupted, so it was never sent");
+                .warn("ignoring the incomplete last line of the file: its write was interrupted, so it was never sent");
         }
         let Some(last) = last else {
             let text = format!("{}: holds no transaction", self.file.display());
@@ -122,12 +122,12 @@ impl Submit {
             certification.check()?;
             return require_applied(&status, detail, rule, operations);
         }
+        self.wait.note_unverified(output);
         output.done(
             &certification.add_to(summary.json()),
             certification.text(summary.text()),
             summary.text(),
         )?;
-        self.wait.note_unverified(output);
         result.map_err(|failure| {
             let file = self.file.display();
             failure.hint(format!(

@@ -155,7 +155,7 @@ impl WaitArgs {
     /// Says what [`Self::wait_for_all`] does not verify.
     pub(crate) fn note_unverified(self, output: Output) {
         if self.is_certified() {
-            output.note("--wait checks only the last transaction's receipt; the other outcomes are the node's word");
+            output.warn("--wait checks only the last transaction's receipt; the other outcomes are the node's word");
         }
     }
 }

@@ -78,10 +78,10 @@ impl New {
         let network = genesis.network_id().to_string();
         let missing = super::missing_signers(&document);
         let json = json!({"network": network, "file": self.out, "missing": missing});
-        output.data(&json, format!("{}: network {network}", self.out.display()))?;
         let tolerance = Tolerance::of(genesis.membership());
-        output.note(&tolerance);
         output.warn_all(tolerance.warning());
+        output.data(&json, format!("{}: network {network}", self.out.display()))?;
+        output.note(&tolerance);
         output.note(format_args!(
             "next, each organisation reviews it and runs `quipu genesis sign`: {}",
             missing.join(", ")

@@ -42,7 +42,7 @@ impl Show {
                 ("block", json!(genesis.block().hash().to_string())),
                 ("unsigned", json!(unsigned)),
             ];
-            return output.line(with_fields(membership_json(genesis.membership()), fields));
+            return output.data(&with_fields(membership_json(genesis.membership()), fields), "");
         }
         let signed = if unsigned.is_empty() {
             "by all".to_owned()

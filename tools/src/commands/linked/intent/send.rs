@@ -68,7 +68,7 @@ impl Send {
                 saved = fetch_receipt(ledgers, intent, decision, global)
                     .await
                     .and_then(|(id, bytes)| {
-                        std::fs::write(&path, bytes).map_err(|error| CliError::file(&path, "write", &error))?;
+                        crate::output::atomic_file::write(&path, &bytes)?;
                         Ok(Some((id, &path)))
                     });
             }

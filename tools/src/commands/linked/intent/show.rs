@@ -245,10 +245,10 @@ impl List {
                     Err(error) => return Err(error),
                 }
             }
-            if !is_sharded && !output.is_json() {
+            if !is_sharded {
                 let own = ledgers.first();
                 if let Some(name) = Rings::read(own, own.timeout).await?.shard_name(own) {
-                    output.note(format_args!(
+                    output.warn(format_args!(
                         "'{name}' is one shard of several, and the others are not listed"
                     ));
                 }

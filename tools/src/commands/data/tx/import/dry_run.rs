@@ -47,7 +47,7 @@ impl Import {
     ) -> Result<Option<Refusals>, CliError> {
         let skip = |cause: CliError| {
             if global.network.is_some() {
-                output.note(format_args!("note: no rules were checked: {}", cause.message));
+                output.warn(format_args!("no rules were checked: {}", cause.message));
             }
             Ok(None)
         };
@@ -74,7 +74,7 @@ impl Import {
             let task = tokio::task::spawn_blocking(move || (records.refusals(), records.forecast.has_forgotten));
             let (refusals, has_forgotten) = task.await.map_err(|error| CliError::general("internal", error))?;
             if has_forgotten {
-                output.note("warning: the file is so large that rules did not see the values of all earlier records");
+                output.warn("the file is so large that rules did not see the values of all earlier records");
             }
             refusals.map(Some)
         })
