@@ -10,7 +10,7 @@ mod format;
 pub mod pipe;
 pub mod redact;
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -241,7 +241,8 @@ pub const fn is_private_mode(mode: u32) -> bool {
 
 /// Writes `key` to a new file at `path` and fsyncs it. The key is encrypted if a passphrase is given.
 ///
-/// The file is created with mode 0600. An existing file is never overwritten, and a partly written file is removed.
+/// The file is created with mode 0600. An existing file is never overwritten. The file gets its name only when it is
+/// complete, so a killed write leaves at most a hidden `.quipu-*.tmp`.
 ///
 /// # Errors
 /// Returns the `Exists`, `EmptyPassphrase`, `Io` or `Random` variant of [`KeyFileError`].
@@ -250,33 +251,36 @@ pub fn write(path: &Path, key: &SecretKey, passphrase: Option<&str>) -> Result<(
         return Err(KeyFileError::EmptyPassphrase { path: path.to_owned() });
     }
     let text = encode(path, key, passphrase)?;
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)
-        .map_err(|source| match source.kind() {
-            io::ErrorKind::AlreadyExists => KeyFileError::Exists { path: path.to_owned() },
-            _ => KeyFileError::Io {
-                path: path.to_owned(),
-                action: "write",
-                source,
-            },
-        })?;
-    let written = file
-        .write_all(text.as_bytes())
-        .and_then(|()| file.sync_all())
-        .and_then(|()| sync_parent_dir(path));
-    written.map_err(|source| {
-        // Remove the partial file so that it is not mistaken for a complete key. Report the write error even if the
-        // removal fails too.
-        let _ = fs::remove_file(path);
-        KeyFileError::Io {
+    let temporary = path.with_file_name(format!(".quipu-{}.tmp", hex::encode(random::bytes::<8>()?)));
+    create_through(&temporary, path, text.as_bytes()).map_err(|source| match path.symlink_metadata() {
+        Ok(_) => KeyFileError::Exists { path: path.to_owned() },
+        Err(_) => KeyFileError::Io {
             path: path.to_owned(),
             action: "write",
             source,
-        }
+        },
     })
+}
+
+/// Creates `path` only once `temporary` is complete. The ledger crate's `atomic_file` is out of this crate's reach.
+fn create_through(temporary: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(temporary)?;
+    // Unlike a rename, a hard link never replaces a file. FAT and some network file systems have none.
+    let link = || match fs::hard_link(temporary, path) {
+        Err(_) if path.symlink_metadata().is_err() => fs::rename(temporary, path),
+        linked => linked,
+    };
+    let created = file
+        .write_all(bytes)
+        .and_then(|()| file.sync_all())
+        .and_then(|()| link());
+    let _best_effort = fs::remove_file(temporary);
+    created?;
+    sync_parent_dir(path).inspect_err(|_| drop(fs::remove_file(path)))
 }
 
 /// Fsyncs the parent directory so that the new file's directory entry is durable.

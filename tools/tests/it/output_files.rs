@@ -22,3 +22,15 @@ fn a_failed_or_killed_write_leaves_only_the_old_file() {
         }
     }
 }
+
+#[test]
+fn a_killed_write_of_a_key_leaves_its_name_free() {
+    let dir = tempfile::tempdir().unwrap();
+    for (limit, code) in [("ulimit -f 0;", None), ("", Some(0))] {
+        let script = format!("ulimit -c 0; {limit} exec \"$0\" key generate new.key");
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &script, env!("CARGO_BIN_EXE_quipu")]);
+        assert_eq!(said(shell.current_dir(&dir)).code, code);
+        assert_eq!(dir.path().join("new.key").exists(), code.is_some());
+    }
+}

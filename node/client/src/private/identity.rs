@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use age::secrecy::ExposeSecret as _;
 use age::x25519;
-use quipu_crypto::key_file::{pipe, redact};
-use quipu_ledger::atomic_file::sync_dir_if_possible;
+use quipu_crypto::key_file::{is_private_mode, pipe, redact};
+use quipu_ledger::atomic_file;
 use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
 use zeroize::Zeroizing;
 
@@ -44,7 +44,7 @@ impl Identity {
     /// # Errors
     /// [`PrivateError::Identity`], also if the file exists.
     pub fn create(path: &Path) -> Result<Self> {
-        Self::load_after(path, || append_key(path, true))
+        Self::load_after(path, || atomic_file::create(path, new_key("").as_bytes(), 0o600))
     }
 
     /// Adds a new key to the file. Writers use it once it is [published](super::PrivateNamespace::publish).
@@ -59,7 +59,7 @@ impl Identity {
                 let text = "a new key can be saved only in a regular file, not in a pipe; rotate a copy in a file";
                 return Err(io::Error::other(text));
             }
-            read_keys(path).and_then(|_| append_key(path, false))
+            read_keys(path).and_then(|_| append_key(path))
         })
     }
 
@@ -121,8 +121,7 @@ fn read_keys(path: &Path) -> io::Result<Vec<x25519::Identity>> {
             if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
                 return Err(unsuitable());
             }
-            // As for signing keys, the group may have access: Kubernetes mounts secrets in that way.
-            if metadata.mode() & 0o017 != 0 {
+            if !is_private_mode(metadata.mode()) {
                 return Err(io::Error::other("other users have access to it; run `chmod 600` on it"));
             }
             Zeroizing::new(fs::read(path)?)
@@ -160,28 +159,20 @@ fn parse_keys(text: &str) -> std::result::Result<Vec<x25519::Identity>, String> 
     Ok(keys)
 }
 
-/// Appends in one write. Unlike a rename, that puts no key into a temporary file, and loses none to a concurrent call.
-fn append_key(path: &Path, is_new: bool) -> io::Result<()> {
-    let (key, separator) = (x25519::Identity::generate(), if is_new { "" } else { "\n" });
+/// The lines of a new key, after `separator`.
+fn new_key(separator: &str) -> Zeroizing<String> {
+    let key = x25519::Identity::generate();
     let comment = format!("{separator}# public key: {}\n", key.to_public());
-    let text = Zeroizing::new([comment.as_str(), key.to_string().expose_secret(), "\n"].concat());
-    let mut file = OpenOptions::new()
-        .append(true)
-        .create_new(is_new)
-        .mode(0o600)
-        .open(path)?;
+    Zeroizing::new([comment.as_str(), key.to_string().expose_secret(), "\n"].concat())
+}
+
+/// Appends in one write. Unlike a rename, that copies no key to a temporary file, and loses none to a concurrent call.
+fn append_key(path: &Path) -> io::Result<()> {
+    let mut file = OpenOptions::new().append(true).open(path)?;
     let length = file.metadata()?.len();
-    file.write_all(text.as_bytes())
-        .and_then(|()| file.sync_all())
-        .inspect_err(|_| {
-            // A partial line, as on a full disk, would make the whole file unreadable.
-            let _best_effort = if is_new {
-                fs::remove_file(path)
-            } else {
-                file.set_len(length)
-            };
-        })?;
-    sync_dir_if_possible(path.parent().unwrap_or(path))
+    let written = file.write_all(new_key("\n").as_bytes()).and_then(|()| file.sync_all());
+    // A partial line, as on a full disk, would make the whole file unreadable.
+    written.inspect_err(|_| drop(file.set_len(length)))
 }
 
 /// A public key to which it is safe to encrypt.
