@@ -204,17 +204,20 @@ impl PublicKey {
             return None;
         }
         let blob = Base64::decode_in_place(&mut encoded).ok()?;
-        match key_type {
-            "ssh-ed25519" => blob.strip_prefix(SSH_PREFIX)?.try_into().ok().map(Self),
-            // A certificate starts with three strings: its type, a nonce, and the key (OpenSSH's PROTOCOL.certkeys).
-            "ssh-ed25519-cert-v01@openssh.com" => {
-                let rest = blob.strip_prefix(b"\0\0\0\x20")?.strip_prefix(key_type.as_bytes())?;
-                let (nonce_length, rest) = rest.split_first_chunk()?;
-                let rest = rest.get(u32::from_be_bytes(*nonce_length) as usize..)?;
-                rest.strip_prefix(b"\0\0\0\x20")?.first_chunk().copied().map(Self)
-            }
-            _ => None,
-        }
+        let length = u32::try_from(key_type.len()).ok()?.to_be_bytes();
+        Self::from_ssh_blob(blob).filter(|_| blob.starts_with(&[&length, key_type.as_bytes()].concat()))
+    }
+
+    /// Decodes an Ed25519 key in SSH's binary form, or takes the key from its certificate, which is not verified.
+    #[must_use]
+    pub fn from_ssh_blob(blob: &[u8]) -> Option<Self> {
+        // A certificate starts with three strings: its type, a nonce, and the key (OpenSSH's PROTOCOL.certkeys).
+        let Some(rest) = blob.strip_prefix(b"\0\0\0\x20ssh-ed25519-cert-v01@openssh.com") else {
+            return blob.strip_prefix(SSH_PREFIX)?.try_into().ok().map(Self);
+        };
+        let (nonce_length, rest) = rest.split_first_chunk()?;
+        let rest = rest.get(u32::from_be_bytes(*nonce_length) as usize..)?;
+        rest.strip_prefix(b"\0\0\0\x20")?.first_chunk().copied().map(Self)
     }
 }
 

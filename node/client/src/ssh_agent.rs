@@ -21,7 +21,6 @@ use socket2::{Domain, SockAddr, Socket, Type};
 /// The maximum size of a message in either direction. OpenSSH has the same limit.
 const MAX_MESSAGE_BYTES: usize = 256 * 1024;
 const KEY_TYPE: &[u8] = b"ssh-ed25519";
-const CERTIFICATE_TYPE: &[u8] = b"ssh-ed25519-cert-v01@openssh.com";
 /// How long the agent is left alone after a request was declined or timed out.
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -306,8 +305,8 @@ fn take_string<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     input.split_off(..length)
 }
 
-/// Decodes an Ed25519 key or signature (RFC 8709, sections 4 and 6).
-fn parse_ed25519<const N: usize>(mut blob: &[u8]) -> Option<[u8; N]> {
+/// Decodes an Ed25519 signature (RFC 8709, section 6).
+fn parse_ed25519(mut blob: &[u8]) -> Option<[u8; 64]> {
     let (key_type, bytes) = (take_string(&mut blob)?, take_string(&mut blob)?);
     bytes
         .try_into()
@@ -315,24 +314,12 @@ fn parse_ed25519<const N: usize>(mut blob: &[u8]) -> Option<[u8; N]> {
         .filter(|_| key_type == KEY_TYPE && blob.is_empty())
 }
 
-/// Decodes the key of a certificate, which follows its type and a nonce (OpenSSH's PROTOCOL.certkeys).
-fn parse_certified(mut blob: &[u8]) -> Option<[u8; 32]> {
-    let (key_type, _nonce, key) = (
-        take_string(&mut blob)?,
-        take_string(&mut blob)?,
-        take_string(&mut blob)?,
-    );
-    key.try_into().ok().filter(|_| key_type == CERTIFICATE_TYPE)
-}
-
 fn parse_identities(response: &[u8]) -> Option<Vec<AgentIdentity>> {
     let (mut rest, mut identities) = (response.strip_prefix(&[IDENTITIES_ANSWER])?, Vec::new());
     for _ in 0..take_length(&mut rest)? {
         let (mut blob, comment) = (take_string(&mut rest)?, take_string(&mut rest)?);
         identities.push(AgentIdentity {
-            key: parse_ed25519(blob)
-                .or_else(|| parse_certified(blob))
-                .map(PublicKey::from_bytes),
+            key: PublicKey::from_ssh_blob(blob),
             blob: blob.to_vec(),
             key_type: String::from_utf8_lossy(take_string(&mut blob)?).into_owned(),
             comment: String::from_utf8_lossy(comment).into_owned(),

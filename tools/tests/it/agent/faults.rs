@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, thread};
 
+use quipu_testkit::Process;
+
 use crate::run::agent::{APPROVE, AgentNetwork};
-use crate::run::said;
+use crate::run::{assert_has, said};
 
 const PUT: &str = "tx put never v";
 /// Here the agent's first signature is that of the transaction, not of a handshake.
@@ -124,7 +126,11 @@ fn a_declined_prompt_is_the_last_and_ends_the_command(net: &AgentNetwork) {
             count.fetch_add(1, Ordering::Relaxed);
             *frame = vec![0, 0, 0, 1, FAILURE];
         });
-        said(&mut through(net, &socket, line)).complains(1, "agent_refused");
+        // A command that misses the refusal runs for ever, so the wait has a deadline.
+        let log = format!("{line}.log");
+        let process = Process::spawn(through(net, &socket, line), &net.network.path(&log));
+        assert_eq!(process.wait_for_exit().code(), Some(1), "{line}");
+        assert_has(&net.network.read_text(&log), "agent_refused");
         assert_eq!(asked.load(Ordering::Relaxed), 1, "{line}");
     }
 }
