@@ -125,6 +125,7 @@ fn writes_go_on_without_a_feeder_and_without_witnesses(net: &Network) {
     net.ok("member add reader reader.key");
     net.run(&format!("witness feed {POLICY} --once --connect-key reader.key"))
         .expect(0);
+    net.run(&format!("{unlisted} --connect-key client.key")).expect(0);
     net.run(&unlisted).fails(6, "not_allowed");
 
     for number in 1..=4 {

@@ -71,14 +71,18 @@ impl Feed {
         session.require_certificates()?;
         let policy = read_policy(&self.witnesses)?;
         require_network(&policy, session.genesis.network_id())?;
-        // Witnesses authorise a feeder by the key of its connection, so `--connect-key` is only for the nodes.
-        let identity =
-            TlsIdentity::new_with(Arc::clone(&session.key)).map_err(|error| CliError::general("key", error))?;
+        // A witness authorises a feeder by the key of its connection, and may list `--connect-key` or `--key`. The
+        // former comes first, because the latter may need a confirmation.
+        let mut keys = vec![session.connection_key(), Arc::clone(&session.key)];
+        keys.dedup_by_key(|key| key.public());
+        let identities: Result<Vec<_>, _> = keys.into_iter().map(TlsIdentity::new_with).collect();
+        let identities = identities.map_err(|error| CliError::general("key", error))?;
         let (witnesses, gauges): (Vec<_>, Vec<_>) = (policy.witnesses().iter())
             .filter_map(|it| {
-                let connection =
-                    WitnessConnection::new(identity.clone(), policy.network(), it.key, it.address.as_ref()?);
-                Some((connection, Mutex::new(WitnessGauges::new(&it.name))))
+                let address = it.address.as_ref()?;
+                let connect = |identity| WitnessConnection::new(identity, policy.network(), it.key, address);
+                let connections = Vec::from_iter(identities.iter().cloned().map(connect));
+                Some((connections, Mutex::new(WitnessGauges::new(&it.name))))
             })
             .unzip();
         if witnesses.is_empty() {
@@ -95,13 +99,12 @@ impl Feed {
                 witnesses.len(),
                 node.name
             ));
-            let feeders = witnesses
-                .into_iter()
-                .map(|witness| Feeder::new(client.clone(), node.slot, witness, timeout));
+            let feeder = |connection| Feeder::new(client.clone(), node.slot, connection, timeout);
+            let feeders = witnesses.into_iter().map(|it| it.into_iter().map(&feeder).collect());
             let failures = try_join_all(
                 feeders
                     .zip(gauges.iter())
-                    .map(|(feeder, gauges)| self.feed(feeder, gauges, output)),
+                    .map(|(feeders, gauges)| self.feed(feeders, gauges, output)),
             )
             .await;
             client.close().await;
@@ -194,10 +197,10 @@ impl Feed {
         Ok((client.clone(), node))
     }
 
-    /// Feeds one witness forever or, with `--once`, returns the failure of one round.
+    /// Feeds one witness forever or, with `--once`, returns the failure of one round. There is a feeder for each key.
     async fn feed(
         &self,
-        mut feeder: Feeder,
+        mut feeders: Vec<Feeder>,
         gauges: &Mutex<WitnessGauges>,
         output: Output,
     ) -> Result<Option<CliError>, CliError> {
@@ -206,8 +209,13 @@ impl Feed {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             ticks.tick().await;
-            let result = feeder.feed().await;
-            gauges.lock().record(&feeder, &result);
+            let (feeder, others) = feeders.split_first_mut().expect("a session has a key");
+            let mut result = feeder.feed().await;
+            if let (Err(FeedError::Witness(WitnessCallError::NotAllowed)), [other]) = (&result, others) {
+                std::mem::swap(feeder, other);
+                result = feeder.feed().await;
+            }
+            gauges.lock().record(feeder, &result);
             let failure = result.err().map(CliError::from);
             let state = failure.as_ref().map_or("current", |failure| &failure.code);
             if state != printed {
