@@ -14,6 +14,7 @@ use quipu_node::config::owner;
 use quipu_node::passphrase::PassphraseArgs;
 use quipu_node::start;
 use quipu_node::start::force_recover::{ProbedPeer, Survivor};
+use quipu_node::telemetry::logging::LogFilter;
 
 use super::print_stdout;
 
@@ -45,6 +46,8 @@ impl RecoverArgs {
             owner::check_node(&self.dir)?;
         }
         let prepared = start::prepare(&self.dir, self.passphrase.read(true)?.as_deref())?;
+        // The store reports a failed background task only in the log.
+        LogFilter::begin(&prepared.config, Some("quipu_ledger=warn"))?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

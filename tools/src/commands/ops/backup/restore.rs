@@ -130,11 +130,8 @@ impl Restore {
             public.incarnation,
             file.display(),
         );
-        output.done(&json, text, format_args!("the node in {dir} was created"))?;
-        for note in notes {
-            output.note(format_args!("note: {note}"));
-        }
-        Ok(())
+        output.warn_all(notes);
+        output.done(&json, text, format_args!("the node in {dir} was created"))
     }
 }
 
