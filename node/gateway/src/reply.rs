@@ -39,6 +39,8 @@ const OUTCOME_UNKNOWN: ProblemType = (
     "The outcome is not known yet",
     "retry with the same Idempotency-Key; without one, look the id up, because a retry could be applied as well",
 );
+const NO_SIGNATURE: &str = "the caller's key gave no signature";
+const NO_HANDSHAKE: &str = "the caller's key gave no signature for a connection";
 pub(crate) const SIGNER_UNAVAILABLE: ProblemType = (
     "signer_unavailable",
     StatusCode::SERVICE_UNAVAILABLE,
@@ -132,6 +134,13 @@ impl Reply {
                 let code = problem.get("code").and_then(Value::as_str);
                 code == Some(OUTDATED) || code == Some(Detail::NotRouted.code())
             })
+    }
+
+    /// Whether the key has failed to sign the transaction. A failed handshake has the same code, but its transaction is
+    /// stored, and a repeat of the request sends it.
+    pub(crate) fn is_unsigned(&self) -> bool {
+        serde_json::from_slice::<Value>(&self.body)
+            .is_ok_and(|problem| problem.get("detail").and_then(Value::as_str) == Some(NO_SIGNATURE))
     }
 
     pub(crate) fn json(status: u16, view: &impl Serialize) -> Self {
@@ -257,7 +266,7 @@ pub(crate) fn problem(error: &LinkedError) -> Problem {
         LinkedError::Write(_, WriteError::Rejected(rejection)) => rejection.clone().into(),
         LinkedError::TooLarge => Problem::new(TOO_LARGE, text),
         LinkedError::Write(_, WriteError::Unsigned(_)) | LinkedError::Intent(_) => Problem::invalid(text),
-        LinkedError::Write(_, WriteError::Signer(_)) => signer_failed(&text),
+        LinkedError::Write(_, WriteError::Signer(_)) => signer_failed(&text, NO_SIGNATURE),
         LinkedError::Read(_, cause) | LinkedError::Write(_, WriteError::Request(cause)) => read_problem(cause, text),
         LinkedError::Rules(_, cause) | LinkedError::Write(_, WriteError::Rules(cause)) => match cause {
             RulesError::Read(cause) => read_problem(cause, text),
@@ -276,7 +285,7 @@ fn read_problem(error: &ReadError, text: String) -> Problem {
             code: CloseCode::Stranger,
             ..
         }) => Rejection::UnknownMember.into(),
-        ReadError::Client(cause) if cause.signer_error().is_some() => signer_failed(&text),
+        ReadError::Client(cause) if cause.signer_error().is_some() => signer_failed(&text, NO_HANDSHAKE),
         ReadError::Unavailable(cause @ (Unavailable::Invalid(_) | Unavailable::NotKnownHere { .. })) => {
             cause.clone().into()
         }
@@ -284,9 +293,9 @@ fn read_problem(error: &ReadError, text: String) -> Problem {
     }
 }
 
-fn signer_failed(error: &str) -> Problem {
+fn signer_failed(error: &str, detail: &str) -> Problem {
     tracing::error!(error, "cannot sign");
-    Problem::new(SIGNER_UNAVAILABLE, "the caller's key gave no signature").with_retry_after(RETRY_MS)
+    Problem::new(SIGNER_UNAVAILABLE, detail).with_retry_after(RETRY_MS)
 }
 
 impl From<PlanError> for Problem {
@@ -296,6 +305,28 @@ impl From<PlanError> for Problem {
             PlanError::Refused(code, text) => refused(code, text),
             PlanError::NotAMember => Rejection::UnknownMember.into(),
             PlanError::Unavailable(text) => unavailable(text),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::signer::{SignerError, SignerErrorKind};
+
+    use super::*;
+
+    #[test]
+    fn a_failed_handshake_does_not_pass_for_an_unsigned_transaction() {
+        let declined = SignerError::new(SignerErrorKind::Refused, "declined");
+        let handshake = ClientError::Setup(format!("cannot connect: {declined}"));
+        for (error, is_unsigned) in [
+            (WriteError::Signer(declined), true),
+            (ReadError::from(handshake).into(), false),
+        ] {
+            let reply = Reply::of(&Err(LinkedError::Write(String::new(), error)), &[], false);
+            let problem: Value = serde_json::from_slice(&reply.body).unwrap();
+            assert_eq!(problem["code"], SIGNER_UNAVAILABLE.0);
+            assert_eq!(reply.is_unsigned(), is_unsigned);
         }
     }
 }

@@ -25,8 +25,8 @@ use crate::{ProofError, ReadError, ReadOptions, Writer};
 /// How long a read waits for a proof of the latest state before it also asks for one of a fixed height.
 const FIXED_HEIGHT_DELAY: Duration = Duration::from_millis(50);
 
-/// Reads the membership and its height, and checks it against a certificate if the network has them. A node that could misstate the
-/// caller's organisation could have a value encrypted for the readers of another organisation's key.
+/// Reads the membership and its height, and checks it against a certificate if the network has them. A node that could
+/// misstate the caller's organisation could have a value encrypted for the readers of another organisation's key.
 async fn verified_membership(Writer { client, timeout, .. }: &Writer) -> Result<(Membership, Height)> {
     // A membership change has two blocks, and each can come between the two requests.
     for _ in 0..3 {

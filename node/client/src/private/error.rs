@@ -30,7 +30,8 @@ pub enum PrivateError {
     WrongIdentity(String),
     /// The namespace cannot hold private values, for the given reason.
     #[error(
-        "namespace '{0}' cannot hold private values: {1}; check its name and the network, or run `quipu private init` with a new namespace"
+        "namespace '{0}' cannot hold private values: {1}; check its name and the network, or run \
+         `quipu private init` with a new namespace"
     )]
     NotPrivate(Namespace, &'static str),
     /// The writer's key is not in the membership.

@@ -47,7 +47,7 @@ impl Files {
         Ok(files)
     }
 
-    fn add(&mut self, names: Vec<String>) {
+    fn add(&mut self, names: impl IntoIterator<Item = String>) {
         for name in names {
             if let Some(prefix) = name.strip_prefix(TEMPORARY_PREFIX).unwrap_or(&name).get(..HEX_DIGITS) {
                 self.0.entry(prefix.to_owned()).or_default().insert(name);

@@ -77,7 +77,15 @@ impl Vault {
 
     /// Fails if the directory is missing, because deleting nothing there must not pass for an erasure.
     pub(super) async fn require_directory(&self) -> Result<()> {
-        if self.directory.is_none() || self.exists().await? {
+        match self.directory {
+            Some(_) => self.require_existing().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Like [`Self::require_directory`], and also fails for a prefix in S3 that has no object.
+    pub(super) async fn require_existing(&self) -> Result<()> {
+        if self.exists().await? {
             return Ok(());
         }
         let error = io::Error::new(ErrorKind::NotFound, "it does not exist; check its path");
@@ -162,7 +170,7 @@ impl Vault {
         .await?
     }
 
-    pub(super) async fn list(&self, prefix: String) -> Result<Vec<String>> {
+    pub(super) async fn list(&self, prefix: String) -> Result<BTreeSet<String>> {
         let files = self.run(move |backend| backend.list(&prefix)).await?;
         Ok(files.into_iter().map(|file| file.name).collect())
     }
@@ -190,11 +198,8 @@ impl Vault {
     /// Whether the vault has any file or old version whose name starts with `prefix`.
     pub(super) async fn has_files(&self, prefix: String) -> Result<bool> {
         self.require_directory().await?;
-        let (temporary, denials) = (
-            self.list(format!("{TEMPORARY_PREFIX}{prefix}")).await?,
-            Denials::default(),
-        );
-        if !temporary.is_empty() || !self.find(prefix, &denials).await?.is_empty() {
+        let denials = Denials::default();
+        if !self.temporary(&prefix).await?.is_empty() || !self.find(prefix, &denials).await?.is_empty() {
             return Ok(true);
         }
         denials.finish(false)
@@ -202,17 +207,18 @@ impl Vault {
 
     /// Deletes all files whose names start with `prefix`. Temporary ones go first, so that none escapes by being renamed.
     pub(super) async fn purge(&self, prefix: String) -> Result<usize> {
-        let (temporary, denials) = (
-            self.list(format!("{TEMPORARY_PREFIX}{prefix}")).await?,
-            Denials::default(),
-        );
-        let partial = self.delete(BTreeSet::from_iter(temporary), &denials).await?;
+        let denials = Denials::default();
+        let partial = self.delete(self.temporary(&prefix).await?, &denials).await?;
         let complete = self.delete(self.find(prefix, &denials).await?, &denials).await?;
         denials.finish(partial.saturating_add(complete))
     }
 
+    async fn temporary(&self, prefix: &str) -> Result<BTreeSet<String>> {
+        self.list(format!("{TEMPORARY_PREFIX}{prefix}")).await
+    }
+
     async fn find(&self, prefix: String, denials: &Denials) -> Result<BTreeSet<String>> {
-        let mut names = BTreeSet::from_iter(self.list(prefix.clone()).await?);
+        let mut names = self.list(prefix.clone()).await?;
         names.extend(self.list_versioned(prefix, denials).await?);
         Ok(names)
     }

@@ -65,8 +65,8 @@ pub struct Erased {
 impl PrivateNamespace {
     /// Stores a new version. `readers` are organisations, and are added to the owner and the key's earlier readers.
     /// An earlier reader that has left the network or withdrawn its recipient gets no file, so it cannot block the key.
-    /// If the transaction is never sent or provably fails, its files are deleted. After other errors they stay until the
-    /// erasure.
+    /// The files are deleted if the transaction is not signed, provably fails, or reaches neither a node nor a journal.
+    /// After other errors they stay until the erasure.
     ///
     /// # Errors
     /// Mainly [`PrivateError::NotOwner`], `Erased`, `NoRecipient` and `Conflict`.
@@ -85,13 +85,12 @@ impl PrivateNamespace {
             Err(WriteError::Failed { id, .. } | WriteError::RuleFailed { id, .. }) => {
                 client.check_failure(*id, *timeout).await == FailureCheck::Failed
             }
-            // A rejection is not among these, because the node has the transaction and could still pass it on.
-            Err(
-                WriteError::Signer(_)
-                | WriteError::Unsigned(_)
-                | WriteError::Rules(_)
-                | WriteError::Request(ReadError::Client(ClientError::Unreachable { .. })),
-            ) => true,
+            Err(WriteError::Signer(_) | WriteError::Unsigned(_) | WriteError::Rules(_)) => true,
+            // No node has got the transaction, but the caller could still send it from a journal.
+            Err(WriteError::Request(ReadError::Client(error))) if self.writer.journal.is_none() => {
+                matches!(error, ClientError::Unreachable { .. }) || error.signer_error().is_some()
+            }
+            // This includes a rejection, because the node has the transaction and could still pass it on.
             _ => false,
         };
         if has_no_effect {
@@ -244,6 +243,10 @@ impl PrivateNamespace {
             operations => Some(self.apply(key, operations).await?),
         };
         let deleted = self.finish_erase(vault, key).await?;
+        // A prefix in S3 vanishes with its last object, so an empty one is a mistake only in the first erasure.
+        if deleted == 0 && applied.is_some() {
+            vault.require_existing().await?;
+        }
         Ok(Erased { applied, deleted })
     }
 

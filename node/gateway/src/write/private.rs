@@ -18,7 +18,7 @@ use super::{Write, WriteRequest};
 use crate::config::Access;
 use crate::delivery::{KEY_REUSED, fingerprint};
 use crate::private::PrivateRequest;
-use crate::reply::{Reply, SIGNER_UNAVAILABLE};
+use crate::reply::Reply;
 
 impl WriteRequest {
     async fn open_private(&self) -> Result<PrivateRequest<'_>, Problem> {
@@ -60,8 +60,7 @@ impl WriteRequest {
         let (reply, is_replay) = self
             .deliver(&request.member, &[].into(), public, with_hash, plan)
             .await?;
-        // If the signer has failed, nothing was sent.
-        if reply.needs_new_plan() || fields(&reply).get("code").and_then(Value::as_str) == Some(SIGNER_UNAVAILABLE.0) {
+        if reply.needs_new_plan() || reply.is_unsigned() {
             discard().await?;
         }
         if is_replay && let Some(Value::String(hash)) = fields(&reply).get("hash") {

@@ -140,7 +140,7 @@ async fn a_purge_deletes_all_versions_and_temporary_files_of_one_key() {
     let unreadable = key.file_name(&sha256("3"), READER);
     std::os::unix::fs::symlink(&unreadable, dir.path().join(&unreadable)).unwrap();
     assert_eq!(vault.purge(key.file_prefix()).await.unwrap(), 4);
-    assert_eq!(vault.list(String::new()).await.unwrap(), [kept]);
+    assert_eq!(vault.list(String::new()).await.unwrap(), [kept].into());
 }
 
 #[tokio::test]

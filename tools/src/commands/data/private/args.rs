@@ -76,12 +76,6 @@ pub(super) async fn warn_if_new(vault: &Vault, output: Output, effect: &str) {
     }
 }
 
-/// A message if `place` is a directory that does not exist. The library treats that as an empty source.
-pub(super) fn absence(place: &str) -> Option<String> {
-    let is_absent = matches!(Location::parse(place), Ok(Location::Directory(dir)) if !dir.exists());
-    is_absent.then(|| format!("the vault {} does not exist; check its path", quote_word(place)))
-}
-
 impl S3Args {
     /// The vault at `place`, which is not contacted yet.
     pub(crate) fn vault(&self, place: &str) -> Result<Vault, CliError> {

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use quipu_client::private::Identity;
-use quipu_ledger::display::escape_inline;
+use quipu_client::private::{Identity, Vault};
+use quipu_ledger::display::{escape_inline, quote_word};
 use serde::Serialize;
 
-use super::args::{PrivateArgs, absence, warn_if_new};
+use super::args::{PrivateArgs, warn_if_new};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
@@ -96,7 +96,12 @@ impl SyncVault {
         if identity.is_ok() || from.is_some() {
             identity??;
         }
-        if let Some(text) = self.from.as_deref().and_then(absence) {
+        // The library treats a missing directory as an empty source.
+        if let Some(from) = from.filter(Vault::is_absent) {
+            let text = format!(
+                "the vault {} does not exist; check its path",
+                quote_word(&from.to_string())
+            );
             return Err(CliError::new(ExitKind::Unavailable, "vault_unavailable", text));
         }
         let (exit, code, count, problem) = match (report.damaged.len(), report.missing.len()) {

@@ -110,14 +110,8 @@ impl Erase {
         let (vault, namespace) = (self.args.vault()?, self.args.namespace.as_str());
         let session = Session::open(global, &self.member)?;
         let erased = self.args.run(&session, SUBMIT_TIMEOUT, async |private| {
-            let erased = private.erase(&vault, &self.key).await;
-            if erased
-                .as_ref()
-                .is_ok_and(|erased| erased.deleted == 0 && erased.applied.is_none())
-            {
-                warn_if_new(&vault, output, "nothing was deleted").await;
-            }
-            Ok(erased)
+            warn_if_new(&vault, output, "no file is deleted").await;
+            Ok(private.erase(&vault, &self.key).await)
         })?;
         let erased = erased.map_err(|error| match error {
             PrivateError::NotFound(_) => {

@@ -1,5 +1,14 @@
 //! What is left in a vault after an erasure in a bucket with versioning, and after a put that was never sent.
 
+use std::io;
+use std::pin::Pin;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quipu_client::private::{Identity, PrivateNamespace, Vault};
+use quipu_client::{Client, Journal, SignedWrite};
+use quipu_ledger::operation::Namespace;
 use quipu_testkit::{S3Server, SshAgent};
 
 use crate::private::Consortium;
@@ -28,6 +37,9 @@ fn erase_and_sync_leave_no_version_in_a_bucket() {
     for deleted in ["4", "0"] {
         assert_eq!(test.private("acme", "erase price").expect(0).json()["deleted"], deleted);
     }
+    test.put("other");
+    test.assert_fails("acme", "erase other --vault @typo", 5, "vault_unavailable");
+    assert_eq!(test.private("acme", "erase other").expect(0).json()["deleted"], "2");
     let synced = test.private("bank", "sync --vault @bank --identity lost").expect(1);
     assert_eq!(synced.json()["deleted"], "2");
     assert_eq!(versions(), [0, 0]);
@@ -46,4 +58,35 @@ fn a_declined_put_leaves_no_file() {
     assert_ne!(declined.code, Some(0));
     assert_has(&declined.err, "there is no vault");
     assert!(test.path("shared").is_dir() && test.files("shared").is_empty());
+}
+
+/// A journal that runs a command between the signing and the sending of a transaction.
+#[derive(Debug)]
+struct Interruption(Mutex<Command>, Client);
+
+impl Journal for Interruption {
+    fn record(&self, _: SignedWrite) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send + '_>> {
+        said(&mut self.0.lock().unwrap()).expect(0);
+        // The client must see that its connection is closed, or it could not know that nothing was sent.
+        Box::pin(async {
+            self.1.membership(Duration::from_secs(1)).await.unwrap_err();
+            Ok(())
+        })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "full tier: it waits for a node that is down"]
+async fn an_unsent_put_keeps_its_files_if_a_journal_has_its_transaction() {
+    let test = Consortium::up();
+    let ledger = crate::load::ledger(test.dir(), &test.path("acme.key"), Duration::from_secs(10));
+    let journal = Interruption(Mutex::new(test.command(&["network", "down"])), ledger.client.clone());
+    let writer = ledger.writer().with_journal(Arc::new(journal));
+    let values = PrivateNamespace::open(writer, Namespace::new("deals").unwrap())
+        .await
+        .unwrap();
+    let vault = Vault::open(test.path("shared").to_str().unwrap()).unwrap();
+    let identity = Identity::load(&test.path("acme.identity")).unwrap();
+    values.put(&vault, &identity, "price", b"212", &[]).await.unwrap_err();
+    assert_eq!(test.files("shared").len(), 1);
 }
