@@ -105,6 +105,16 @@ fn a_version_that_outlives_its_deletion_or_an_endless_listing_fails_the_erasure(
 }
 
 #[test]
+fn a_file_that_is_not_found_can_still_have_versions() {
+    let page = ScriptedServer::answer(200, "", &format!("<ListVersionsResult>{VERSION}</ListVersionsResult>"));
+    let gone = ScriptedServer::answer(404, "", "<Error><Code>NoSuchKey</Code></Error>");
+    let answer = move |_, head: &str| Some(if head.contains("?versions=") { &page } else { &gone }.clone());
+    let server = ScriptedServer::start(answer).unwrap();
+    let backend = connect("s3://bucket/v", settings(&server.endpoint, "id", "secret"));
+    assert_refused(backend.erase("a"), "still lists");
+}
+
+#[test]
 fn no_listing_of_versions_causes_a_panic() {
     let config = ProptestConfig {
         failure_persistence: None,

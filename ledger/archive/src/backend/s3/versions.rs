@@ -75,7 +75,8 @@ impl S3 {
         };
         // Without versioning, this is the whole deletion, and it needs no s3:DeleteObjectVersion.
         if !list().is_ok_and(|versions| versions.iter().any(|version| version.is_marker)) {
-            self.delete(name)?;
+            // Some servers answer "not found" if only old versions are left.
+            unless_gone(self.delete(name))?;
         }
         let mut versions = list()?;
         for _ in 0..ROUNDS {
@@ -84,12 +85,9 @@ impl S3 {
             }
             for Version { id, .. } in &versions {
                 let action = format!("delete its version {:.64}", id.escape_debug().to_string());
-                if let Err(error) = self.request(&action, Method::DELETE, Some(name), &[("versionId", id.as_str())])
-                    && error.kind() != ErrorKind::NotFound
-                {
-                    let advice = "this needs s3:DeleteObjectVersion, and no retention or legal hold of Object Lock";
-                    return Err(with_advice(&error, advice));
-                }
+                let deletion = self.request(&action, Method::DELETE, Some(name), &[("versionId", id.as_str())]);
+                let advice = "this needs s3:DeleteObjectVersion, and no retention or legal hold of Object Lock";
+                unless_gone(deletion).map_err(|error| with_advice(&error, advice))?;
             }
             versions = list()?;
         }
@@ -150,6 +148,14 @@ impl S3 {
     fn document(&self, action: &str, query: &[(&str, &str)]) -> io::Result<Option<Document>> {
         let answer = self.request(action, Method::GET, None, query)?;
         Ok(listing::parse_xml(&answer.body))
+    }
+}
+
+/// Fails if `deletion` has, unless there was nothing to delete.
+fn unless_gone<T>(deletion: io::Result<T>) -> io::Result<()> {
+    match deletion {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
 }
 
