@@ -17,7 +17,8 @@ impl PrivateNamespace {
     ///
     /// # Errors
     /// Unless `replace` is set: [`PrivateError::WrongIdentity`] if the identity lacks the published key, and
-    /// [`PrivateError::Identity`] if its own key has been replaced and no other is published.
+    /// [`PrivateError::Identity`] if its own key has been replaced and no other is published, or if the nodes lack the
+    /// history to tell and another is.
     pub async fn publish(&self, identity: &Identity, replace: bool) -> Result<Option<Applied>> {
         self.check().await?;
         let (name, new) = (self.organisation(), identity.recipient());
@@ -26,17 +27,15 @@ impl PrivateNamespace {
             Some(old) if old.text() == new => return Ok(None),
             _ if replace => {}
             Some(old) if !identity.has_key_of(&old) => return Err(PrivateError::WrongIdentity(name.into())),
-            Some(_) if Box::pin(self.is_replaced(&new)).await? => return Ok(None),
-            Some(_) => {}
-            None => match Box::pin(self.is_replaced(&new)).await {
-                // A node that has joined from a snapshot lacks history, which must not stop an organisation's first run.
-                Ok(false) | Err(PrivateError::Read(ReadError::Unavailable(Unavailable::NotKnownHere { .. }))) => {}
-                Ok(true) => {
-                    let text = "your organisation has replaced the last key of the identity file; use its current \
-                                file, or add a new key with `quipu private init --rotate`";
+            published => match (Box::pin(self.is_replaced(&new)).await?, published) {
+                // A lack of history must not stop an organisation's first run.
+                (Some(false), _) | (None, None) => {}
+                (Some(true), Some(_)) => return Ok(None),
+                (Some(true), None) | (None, Some(_)) => {
+                    let text = "the last key of the identity file is not the one that your organisation has published \
+                                last; use its current file, or add a new key with `quipu private init --rotate`";
                     return Err(PrivateError::Identity(text.into()));
                 }
-                Err(error) => return Err(error),
             },
         }
         let put = self.put_operation(READER_PREFIX, name, new);
@@ -45,26 +44,40 @@ impl PrivateNamespace {
     }
 
     /// Whether this organisation has published `recipient` in a private namespace, and has last published another there.
-    async fn is_replaced(&self, recipient: &str) -> Result<bool> {
+    /// `None` if the nodes lack the history to tell.
+    async fn is_replaced(&self, recipient: &str) -> Result<Option<bool>> {
         let (Writer { client, timeout, .. }, key) = (&self.writer, [READER_PREFIX, self.organisation()].concat());
         let (system, all_keys, all_versions) = (system_namespace(), ReadOptions::default(), ReadOptions::default());
         let lists = client
             .scan(&system, RULES_PREFIX.as_bytes(), &all_keys, *timeout)
             .await?;
+        let is_it = |value: &[u8]| Recipient::parse(value).is_some_and(|it| it.text() == recipient);
+        let mut published = Vec::new();
         for entry in lists.items {
             let is_private = |name: &_| RuleList::decode(&entry.value).is_ok_and(|list| list == rules(name));
-            let Some(namespace) = RuleList::namespace_of(&entry.key).filter(is_private) else {
-                continue;
-            };
-            let history = client
-                .history(&namespace, key.as_bytes(), &all_versions, *timeout)
-                .await?;
-            let values = history.items.iter().filter_map(|version| version.value.as_ref());
-            let published = Vec::from_iter(values.filter_map(|value| Some(Recipient::parse(value)?.text())));
-            if published.iter().any(|old| old == recipient) && published.last().is_some_and(|last| last != recipient) {
-                return Ok(true);
+            if let Some(namespace) = RuleList::namespace_of(&entry.key).filter(is_private)
+                && let Some(current) = self.entry(&namespace, key.as_bytes(), None).await?
+            {
+                published.push((current.version, is_it(&current.value), namespace));
             }
         }
-        Ok(false)
+        // The usual case needs no history, which a pruned node lacks.
+        if matches!(published.iter().max(), Some((_, true, _))) {
+            return Ok(Some(false));
+        }
+        for (.., namespace) in published.iter().filter(|(_, is_current, _)| !is_current) {
+            let history = match client.history(namespace, key.as_bytes(), &all_versions, *timeout).await {
+                Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => return Ok(None),
+                history => history?.items,
+            };
+            if history
+                .iter()
+                .filter_map(|old| old.value.as_ref())
+                .any(|old| is_it(old))
+            {
+                return Ok(Some(true));
+            }
+        }
+        Ok(Some(false))
     }
 }

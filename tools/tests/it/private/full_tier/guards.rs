@@ -1,6 +1,7 @@
 //! Mistakes that would expose a value, or make it permanent: plain writes, retired keys and governance.
 
 use super::{Consortium, MARKER};
+use crate::provenance::prune_below;
 use crate::run::network::Network;
 use crate::run::{assert_has, text};
 
@@ -65,6 +66,24 @@ fn no_value_is_encrypted_for_a_retired_key() {
     test.private("city", "init").expect(0);
     test.put("price");
     test.assert_reads("city", "price");
+}
+
+#[test]
+#[ignore = "full tier: it prunes a node"]
+fn without_history_only_the_latest_key_replaces_a_recipient() {
+    let test = Consortium::up();
+    test.private("acme", "init --namespace staff").expect(0);
+    prune_below(&test, text(&test.ok("tx put kept 1")["height"]).parse().unwrap());
+    let current = test.private("acme", "init --rotate").expect(0).json();
+    test.shell("umask 077; grep SECRET acme.identity | tac > reversed.identity");
+    let followed = test.private("acme", "init --namespace staff").expect(0).json();
+    assert_eq!(followed["recipient"], current["recipient"]);
+    test.assert_fails(
+        "acme",
+        "init --identity reversed.identity --timeout 3s",
+        1,
+        "bad_identity",
+    );
 }
 
 #[test]
