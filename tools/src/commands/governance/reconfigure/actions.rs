@@ -119,16 +119,8 @@ impl ActionArgs {
             }
         }
         let (mut requested, is_single) = (Requested::default(), prepared.len() == 1);
-        for (
-            Prepared {
-                ledger,
-                before,
-                bundle,
-                private,
-            },
-            number,
-        ) in prepared.into_iter().zip(1_u32..)
-        {
+        for (request, number) in prepared.into_iter().zip(1_u32..) {
+            let (ledger, before, bundle, private) = (request.ledger, request.before, request.bundle, request.private);
             let (name, mut summary) = (&ledger.name, RequestSummary::of(&bundle, &before.membership));
             summary.warnings.extend(private.warnings(&bundle, &before.membership));
             let (mut file, mut height) = (None, None);

@@ -86,7 +86,8 @@ fn consequences(bundle: &RequestBundle, before: &Membership, name: &Namespace) -
     let mut lines = Vec::new();
     let ends = |cause| {
         format!(
-            "{cause} the private namespace '{name}' ends erasure and syncing there, and the reading of current values; {REMEDY}"
+            "{cause} the private namespace '{name}' ends erasure and syncing there, and the reading of current \
+             values; {REMEDY}"
         )
     };
     match bundle.policy.as_ref().map(|policy| &policy.request.action) {
@@ -95,7 +96,8 @@ fn consequences(bundle: &RequestBundle, before: &Membership, name: &Namespace) -
         }
         Some(GovernanceAction::SetPolicy(target, _)) if target == name => lines.push(ends("a policy for")),
         Some(GovernanceAction::Shard(target, ..)) if target == name => lines.push(ends("sharding")),
-        Some(GovernanceAction::SetRing(_, ring)) => lines.extend(ring.former.iter().map(|ledger| {
+        // Any other former shard has had its warning in an earlier request.
+        Some(GovernanceAction::SetRing(_, ring)) => lines.extend(ring.former.last().map(|ledger| {
             format!(
                 "values of the private namespace '{name}' do not move: any on the removed shard {ledger} can be read and \
                  erased only while that ledger runs"
