@@ -1,14 +1,13 @@
 //! Atomic writes to a path that the user has chosen, which may name a link, a pipe or another user's file.
 //!
 //! On Linux the new contents have no name until they are complete, so a killed write leaves no partial file. Elsewhere,
-//! and on file systems without `O_TMPFILE`, it can leave a hidden `.quipu-*.tmp`.
+//! and on file systems without `O_TMPFILE`, it can leave a hidden `.quipu-*.tmp`. `O_TMPFILE` and ACLs need the
+//! `store` feature, which both programs have: without it, this crate depends on no system-specific crate.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
-
-use rustix::fs::XattrFlags;
 
 use super::{rename_no_replace, sync_dir_if_possible};
 
@@ -91,7 +90,7 @@ fn write_beside(
                 .open(&temporary)?,
         )
     };
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", feature = "store"))]
     let written = {
         use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, open};
         let unnamed = || -> io::Result<()> {
@@ -103,7 +102,7 @@ fn write_beside(
         };
         unnamed().or_else(|_| named())
     };
-    #[cfg(not(target_os = "linux"))]
+    #[cfg(not(all(target_os = "linux", feature = "store")))]
     let written = named();
     let renamed = written.and_then(|()| rename(&temporary, target));
     renamed.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
@@ -116,7 +115,6 @@ fn fill(file: &File, bytes: &[u8]) -> io::Result<()> {
 
 /// Gives `new` the owner, mode and ACL of the file at `path`. Fails if only a write in place can keep the owner.
 fn copy_access(path: &Path, old: &Metadata, new: &File) -> io::Result<()> {
-    const ACL: &str = "system.posix_acl_access";
     if fchown(new, Some(old.uid()), Some(old.gid())).is_err() {
         if open_in_place(path).is_ok() {
             return Err(ErrorKind::PermissionDenied.into());
@@ -124,9 +122,14 @@ fn copy_access(path: &Path, old: &Metadata, new: &File) -> io::Result<()> {
         // Users who share a directory replace each other's files, for example to sign a request.
         let _if_a_member = fchown(new, None, Some(old.gid()));
     }
-    let mut acl = [0_u8; 4096];
-    if let Ok(length) = rustix::fs::getxattr(path, ACL, &mut acl) {
-        rustix::fs::fsetxattr(new, ACL, acl.get(..length).unwrap_or_default(), XattrFlags::empty())?;
+    #[cfg(feature = "store")]
+    {
+        use rustix::fs::{XattrFlags, fsetxattr, getxattr};
+        const ACL: &str = "system.posix_acl_access";
+        let mut acl = [0_u8; 4096];
+        if let Ok(length) = getxattr(path, ACL, &mut acl) {
+            fsetxattr(new, ACL, acl.get(..length).unwrap_or_default(), XattrFlags::empty())?;
+        }
     }
     new.set_permissions(old.permissions())
 }
