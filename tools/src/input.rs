@@ -6,11 +6,11 @@ use std::path::Path;
 
 use quipu_client::file_hash;
 pub(crate) use quipu_client::plan::text::decode;
-use quipu_crypto::key_file::pipe;
 use quipu_ledger::display::escape_inline;
-use quipu_records::{FileError, InputError};
+use quipu_records::{FileError, InputError, RecordInput};
 
 use crate::error::CliError;
+use crate::used_files::{self, Role};
 
 impl From<FileError> for CliError {
     fn from(error: FileError) -> Self {
@@ -43,15 +43,45 @@ pub(crate) fn hash(path: &Path) -> Result<String, CliError> {
     consume(path, file_hash)
 }
 
+/// Opens a file of records.
+pub(crate) fn records(path: &Path) -> Result<RecordInput, CliError> {
+    Ok(RecordInput::open(used_files::record(path, Role::Data)?)?)
+}
+
 fn consume<T>(path: &Path, read: impl FnOnce(Box<dyn Read>) -> io::Result<T>) -> Result<T, CliError> {
-    if pipe::was_read(if path == "-" { Path::new("/dev/stdin") } else { path }) {
-        let text = format!("{} has already been read as a key", name(path));
-        return Err(CliError::usage(text).hint("give the key its own pipe, as in <(COMMAND)"));
-    }
+    used_files::record(path, Role::Data)?;
     let result = if path == "-" {
         read(Box::new(io::stdin()))
     } else {
         File::open(path).and_then(|file| read(Box::new(file)))
     };
     result.map_err(|error| CliError::file(path, "read", &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::key::SecretKey;
+
+    use super::*;
+    use crate::session::passphrase::load_secret_key;
+
+    #[test]
+    fn a_key_is_not_also_a_value_in_either_order_or_by_another_path() {
+        let dir = tempfile::tempdir().unwrap();
+        let [first, second, link] = ["first", "second", "link"].map(|name| dir.path().join(name));
+        for path in [&first, &second] {
+            quipu_crypto::key_file::write(path, &SecretKey::from_seed([1; 32]), None).unwrap();
+        }
+        std::fs::hard_link(&first, &link).unwrap();
+        load_secret_key(&first).unwrap();
+        load_secret_key(&link).unwrap();
+        read(&second, 999).unwrap();
+        for error in [
+            read(&link, 999).err(),
+            records(&link).err(),
+            load_secret_key(&second).err(),
+        ] {
+            assert!(error.unwrap().message.contains("both a secret key and other input"));
+        }
+    }
 }

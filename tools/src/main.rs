@@ -16,7 +16,7 @@
 //! | `commands::bench` | The load generator |
 //! | `commands::docs` | Shell completions and man pages |
 //! | [`session`], [`rpc`] | The connection to a network, and requests that several commands share |
-//! | [`args`], [`input`] | Shared arguments, and input files |
+//! | [`args`], [`input`], [`used_files`] | Shared arguments, input files, and the record of files read |
 //! | [`output`], [`error`] | Text and JSON output, and errors |
 //!
 //! The [`output`] module writes data to standard output, and everything else to standard error. Every failure becomes
@@ -33,6 +33,7 @@ pub(crate) mod input;
 mod output;
 mod rpc;
 mod session;
+mod used_files;
 
 use std::process::ExitCode;
 

@@ -25,6 +25,7 @@ use tokio::runtime::Runtime;
 use self::keys::{SharedKey, connect_key, load_signer};
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::{CliError, PROTOCOL_HINT};
+use crate::used_files::{self, Role};
 
 /// The genesis in a network's directory.
 pub(crate) const GENESIS_FILE: &str = "genesis.toml";
@@ -255,7 +256,7 @@ pub(crate) fn genesis_file_in(dir: &Path) -> Result<PathBuf, CliError> {
 
 /// Reads a genesis, and fails unless it is valid and fully signed.
 pub(crate) fn read_genesis(path: &Path) -> Result<Genesis, CliError> {
-    Ok(ceremony::read_complete(path)?)
+    Ok(ceremony::read_complete(used_files::record(path, Role::Data)?)?)
 }
 
 /// The network of `genesis`, with the node keys that earlier commands of this user have learned.

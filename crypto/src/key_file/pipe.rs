@@ -46,10 +46,3 @@ pub fn read(path: &Path) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
     contents.push((id, bytes.clone()));
     Ok(Some(bytes))
 }
-
-/// Whether [`read`] has emptied the pipe at `path`, so that any other reader would get nothing.
-#[must_use]
-pub fn was_read(path: &Path) -> bool {
-    let contents = CONTENTS.lock().unwrap_or_else(PoisonError::into_inner);
-    pipe_id(path).is_some_and(|id| contents.iter().any(|(known, _)| *known == id))
-}

@@ -8,7 +8,7 @@ use std::{fs, thread};
 
 use proptest::prelude::*;
 use quipu_crypto::key::SecretKey;
-use quipu_crypto::key_file::{self, KeyFileError, pipe, redact};
+use quipu_crypto::key_file::{self, KeyFileError, redact};
 
 fn pem(key: &SecretKey) -> String {
     let dir = tempfile::tempdir().unwrap();
@@ -28,10 +28,8 @@ fn a_pipe_is_read_once_and_up_to_the_limit_of_a_file() {
     let key = SecretKey::from_seed([1; 32]);
     let padded = |length| format!("{}{}", pem(&key), " ".repeat(length - pem(&key).len()));
     through_pipe(padded(256 * 1024), |path| {
-        assert!(!pipe::was_read(path));
         assert!(!key_file::is_encrypted(path).unwrap());
         assert_eq!(key_file::read(path, None).unwrap().public(), key.public());
-        assert!(pipe::was_read(path));
     });
     let error = |text| through_pipe(text, |path| key_file::read(path, None).unwrap_err());
     assert!(matches!(error(padded(256 * 1024 + 1)), KeyFileError::TooLarge { .. }));

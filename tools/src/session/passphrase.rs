@@ -5,27 +5,42 @@
 
 use std::io::{IsTerminal, stdin};
 use std::path::Path;
+use std::time::SystemTime;
 
+use parking_lot::Mutex;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file::{self, KeyFileError};
 use zeroize::Zeroizing;
 
 use crate::error::CliError;
+use crate::used_files::{self, FileId, Role};
 
 /// The environment variable that holds the passphrase.
 const VARIABLE: &str = "QUIPU_PASSPHRASE";
 
 /// Reads the secret key in `path`.
 pub(crate) fn load_secret_key(path: &Path) -> Result<SecretKey, CliError> {
-    if !key_file::is_encrypted(path)? {
+    if !key_file::is_encrypted(used_files::record(path, Role::Key)?)? {
         return Ok(key_file::read(path, None)?);
     }
-    let passphrase = match from_environment()? {
-        Some(passphrase) => passphrase,
-        None if stdin().is_terminal() => prompt_passphrase(&format!("Passphrase of {}: ", path.display()))?,
-        None => return Err(KeyFileError::PassphraseNeeded { path: path.to_owned() }.into()),
-    };
-    Ok(key_file::read(path, Some(&passphrase))?)
+    match from_environment()? {
+        Some(passphrase) => Ok(key_file::read(path, Some(&passphrase))?),
+        None if stdin().is_terminal() => unlock_once(path, prompt_passphrase),
+        None => Err(KeyFileError::PassphraseNeeded { path: path.to_owned() }.into()),
+    }
+}
+
+/// Asks for the passphrase, unless this command has already decrypted the file and the file has not changed since.
+fn unlock_once(path: &Path, ask: fn(&str) -> Result<Zeroizing<String>, CliError>) -> Result<SecretKey, CliError> {
+    static UNLOCKED: Mutex<Vec<((FileId, SystemTime), SecretKey)>> = Mutex::new(Vec::new());
+    let version = used_files::id(path).zip(path.metadata().and_then(|file| file.modified()).ok());
+    let mut unlocked = UNLOCKED.lock();
+    if let Some((_, key)) = unlocked.iter().find(|(known, _)| Some(*known) == version) {
+        return Ok(key.clone());
+    }
+    let key = key_file::read(path, Some(&ask(&format!("Passphrase of {}: ", path.display()))?))?;
+    unlocked.extend(version.map(|version| (version, key.clone())));
+    Ok(key)
 }
 
 /// Gets the passphrase for a new key: from the environment, or by prompting twice.
@@ -60,4 +75,21 @@ fn prompt_passphrase(prompt: &str) -> Result<Zeroizing<String>, CliError> {
     rpassword::prompt_password(prompt)
         .map(Zeroizing::new)
         .map_err(|error| CliError::general("passphrase", format!("cannot read the passphrase: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_passphrase_is_asked_for_once_until_the_file_changes() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, include_str!("../../../crypto/tests/data/openssl-pbkdf2.pem")).unwrap();
+        let with_wrong_answer = || unlock_once(file.path(), |_| Ok("flax".to_owned().into()));
+        with_wrong_answer().unwrap_err();
+        let key = unlock_once(file.path(), |_| Ok("hemp".to_owned().into())).unwrap();
+        assert_eq!(with_wrong_answer().unwrap().public(), key.public());
+        file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        with_wrong_answer().unwrap_err();
+    }
 }

@@ -19,6 +19,7 @@ use crate::input;
 use crate::output::format::{to_json, with_fields};
 use crate::output::{Output, atomic_file};
 use crate::session::block_on;
+use crate::used_files::{self, Role};
 
 pub(crate) const FORK_HINT: &str = "the chain was rewritten, a restore or a forced recovery has discarded blocks, or a witness \
                          lies; compare the organisations' chains with `quipu verify --against`";
@@ -55,7 +56,7 @@ impl Get {
 
 /// Reads a witness policy. An invalid one counts as a failed verification.
 pub(crate) fn read_policy(path: &Path) -> Result<WitnessPolicy, CliError> {
-    witness_policy::read(path).map_err(|error| match error {
+    witness_policy::read(used_files::record(path, Role::Data)?).map_err(|error| match error {
         ReadError::File(error @ FileError::Missing { .. }) => CliError::general("no_such_file", error),
         ReadError::File(error) if !matches!(error, FileError::TooLong { .. } | FileError::NotText { .. }) => {
             error.into()

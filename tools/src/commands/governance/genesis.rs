@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::reconfigure::administered_by;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
-use crate::output::Output;
+use crate::output::{Output, atomic_file};
 use crate::session::keys;
 
 /// Build a signed genesis from the organisations' public files (the genesis ceremony).
@@ -77,6 +77,7 @@ impl GenesisCommand {
 
 impl Sign {
     fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let _lock = atomic_file::lock(&self.file, output);
         let mut document = GenesisDocument::read(&self.file)?;
         let mut namespaces = document.membership.namespaces.iter();
         if namespaces.any(|listed| listed.name.as_str() == SYSTEM_NAMESPACE) {

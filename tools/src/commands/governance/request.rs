@@ -18,8 +18,8 @@ use crate::commands::governance::reconfigure::{
 };
 use crate::commands::governance::{agreement, reconfigure};
 use crate::error::CliError;
-use crate::output::Output;
 use crate::output::format::time_text;
+use crate::output::{Output, atomic_file};
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::shard_set::ShardSet;
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
@@ -132,6 +132,7 @@ fn review(
 
 impl Sign {
     fn sign_bundle(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let _lock = atomic_file::lock(&self.file, output);
         let mut request = RequestFile::read_bundle(&self.file)?;
         let approvers = Approvers(self.approving.keys(global)?);
         let before = request.membership().clone();
@@ -155,6 +156,7 @@ impl Sign {
     }
 
     fn sign_recovery(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let _lock = atomic_file::lock(&self.file, output);
         let mut request = RequestFile::<SignedRecovery>::read(&self.file)?;
         let approvers = Approvers(self.approving.keys(global)?);
         let (before, hash) = (request.membership().clone(), request.signed.id());

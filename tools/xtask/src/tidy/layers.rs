@@ -90,6 +90,7 @@ const LAYERS: &[Layers] = &[
             "session",
             "args input",
             "output",
+            "used_files",
             "error",
         ],
     },

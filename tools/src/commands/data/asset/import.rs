@@ -17,7 +17,7 @@ use quipu_ledger::codec;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::state::StateKey;
-use quipu_records::{RecordFileArgs, RecordInput};
+use quipu_records::RecordFileArgs;
 use serde_json::{Value, json};
 
 use self::earlier::Earlier;
@@ -64,7 +64,7 @@ impl Import {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let session = Session::open(global, &self.identity)?;
         self.wait.check(&session)?;
-        let input = RecordInput::open(&self.file)?;
+        let input = crate::input::records(&self.file)?;
         let file = PaymentFile::read(&input, &self.read, &self.columns)?;
         session.run(async {
             let mut context = online_context(&session).await?;

@@ -15,6 +15,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::read_namespace;
 use crate::session::Session;
+use crate::used_files::{self, Role};
 
 #[derive(Args, Debug)]
 pub(super) struct PrivateArgs {
@@ -36,7 +37,8 @@ impl PrivateArgs {
     pub(super) fn identity_file(&self) -> Result<&Path, CliError> {
         let hint = "name your organisation's age key file with --identity or QUIPU_IDENTITY; `private init` creates it";
         let file = self.identity_file.as_deref().filter(|file| *file != "");
-        file.ok_or_else(|| CliError::usage("no identity was given").hint(hint))
+        let file = file.ok_or_else(|| CliError::usage("no identity was given").hint(hint))?;
+        used_files::record(file, Role::Key)
     }
 
     pub(super) fn vault(&self) -> Result<Vault, CliError> {

@@ -105,7 +105,7 @@ impl Import {
             },
         )?;
         self.wait.check(&session)?;
-        let input = RecordInput::open(&self.file)?;
+        let input = crate::input::records(&self.file)?;
         let report = self.check_input(&input, output)?;
         let timeout = global.timeout.unwrap_or(BULK_TIMEOUT);
         let (summary, result, certification) = run_with_ledgers(&session, global, timeout, async |ledgers| {

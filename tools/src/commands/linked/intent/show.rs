@@ -20,10 +20,10 @@ use super::file;
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::devnet::shards::shard_dirs;
 use crate::error::{CliError, time_text};
-use crate::output::Output;
 use crate::output::format::{bytes_json, with_fields};
 use crate::output::intents::{intent_json, intent_lines};
 use crate::output::json::with_detail;
+use crate::output::{Output, atomic_file};
 use crate::rpc::refusal::cause_text;
 use crate::rpc::shards::{Rings, with_shard};
 use crate::session::keys::announce;
@@ -110,6 +110,7 @@ pub(super) async fn refusing_rule(
 
 impl Sign {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
+        let _lock = atomic_file::lock(&self.file, output);
         let (mut signed, key) = (file::read(&self.file)?, signing_key(global, &self.ledgers.identity)?);
         if !signed.intent.signers().contains(&key.public()) {
             let text = format!("{} is not a signer of this intent", key.public());

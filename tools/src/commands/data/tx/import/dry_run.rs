@@ -19,7 +19,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Import {
     pub(super) fn run_dry(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let input = RecordInput::open(&self.file)?;
+        let input = crate::input::records(&self.file)?;
         let report = self.check_input(&input, output)?;
         let Some(Refusals { count, listed }) = self.apply_rules(global, output, &input, &report)? else {
             return output.data(&report::json(&report), report::text(&report));
