@@ -13,6 +13,7 @@ use quipu_gateway::{
     ConfigFile, Connect, LogWriter, MemberPlanner, Planner, PrivateValues, Server, Settings, StartError,
 };
 use quipu_genesis::Genesis;
+use quipu_ledger::operation::Namespace;
 use quipu_node::config::http::Tls;
 use quipu_node::config::owner;
 use serde::Serialize;
@@ -54,6 +55,9 @@ pub(crate) struct Gateway {
     /// How long an idempotency key is kept.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = read_retention)]
     retention: Duration,
+    /// Also keep idempotency keys in this namespace of the ledger, so that several gateways apply a write only once.
+    #[arg(long, value_name = "NAME")]
+    idempotency_namespace: Option<Namespace>,
     /// The largest request body and private value, from 1024 to 4194304 bytes.
     #[arg(long, value_name = "N", default_value_t = 1 << 20)]
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1 << 10..=1 << 22))]
