@@ -42,7 +42,7 @@ jobs:
           path: quipu/target/dist
           if-no-files-found: error
 
-  # A job of its own, so that no build script or test runs with permission to write.
+  # A job of its own, so that no build script, test or third party's action runs with permission to write.
   draft:
     needs: build
     runs-on: ubuntu-24.04
@@ -54,8 +54,6 @@ jobs:
         with:
           name: dist
           path: dist
-      - uses: softprops/action-gh-release@v2
-        with:
-          draft: true
-          files: dist/*
-          fail_on_unmatched_files: true
+      - run: gh release create "$GITHUB_REF_NAME" dist/* --repo "$GITHUB_REPOSITORY" --draft --verify-tag --title "$GITHUB_REF_NAME" --notes ""
+        env:
+          GH_TOKEN: ${{ github.token }}
