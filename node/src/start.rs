@@ -42,7 +42,7 @@ use crate::config::{
 use crate::inbox::ExitReason;
 use crate::membership::deny::DenyList;
 use crate::network::NetworkError;
-use crate::server::tls::load_tls_acceptor;
+use crate::server::tls::Certificate;
 use crate::start::reload::SharedCredentials;
 use crate::storage::watermark::WatermarkError;
 use crate::telemetry::logging::LogFilter;
@@ -214,7 +214,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
         config.operations.listen.and(config.operations.tls.as_ref()),
     ];
     for tls in tls_settings.into_iter().flatten() {
-        load_tls_acceptor(dir, tls)?;
+        Certificate::load(dir, tls)?;
     }
     let key_path = dir.join(KEY_FILE);
     let key = key_file::read(&key_path, passphrase)?;

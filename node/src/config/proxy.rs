@@ -1,24 +1,42 @@
 //! The `[proxy]` section of `node.toml`, and the client address of a request that came through a reverse proxy.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use axum::http::HeaderMap;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::InvalidSetting;
+use super::invalid::{InvalidSetting, check_range};
 
 /// Maximum number of entries in `trusted`.
 const MAX_TRUSTED: usize = 256;
+/// Upper limit of `idle_seconds`.
+const MAX_IDLE_SECONDS: u64 = 2 * 60 * 60;
 
-/// Reverse proxies in front of the HTTP API.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Reverse proxies and load balancers in front of the HTTP API.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Proxy {
     /// Addresses or CIDR ranges of the proxies whose `X-Forwarded-For` header is trusted, such as `["127.0.0.1",
     /// "10.0.0.0/8"]`. Quotas then apply to the client address in that header. For all other connections, they apply to
     /// the peer address.
     trusted: Vec<AddressRange>,
+    /// Whether `[http.tls]` accepts TLS 1.2 in addition to TLS 1.3.
+    allow_tls12: bool,
+    /// How long a connection may take to send the head of its next request, in seconds: from 1 to 7200. Set it above
+    /// the time for which the proxy keeps idle connections.
+    idle_seconds: u64,
+}
+
+impl Default for Proxy {
+    fn default() -> Self {
+        Self {
+            trusted: Vec::new(),
+            allow_tls12: false,
+            idle_seconds: 15,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,11 +61,30 @@ impl From<AddressRange> for String {
 }
 
 impl Proxy {
+    /// Settings that trust no proxy's headers. Returns `None` unless `idle_time` is 1 to 7200 whole seconds.
+    #[must_use]
+    pub fn new(allow_tls12: bool, idle_time: Duration) -> Option<Self> {
+        let proxy = Self {
+            trusted: Vec::new(),
+            allow_tls12,
+            idle_seconds: idle_time.as_secs(),
+        };
+        (proxy.idle_time() == idle_time && proxy.check().is_ok()).then_some(proxy)
+    }
+
+    pub(crate) const fn allows_tls12(&self) -> bool {
+        self.allow_tls12
+    }
+
+    pub(crate) const fn idle_time(&self) -> Duration {
+        Duration::from_secs(self.idle_seconds)
+    }
+
     pub(crate) fn check(&self) -> Result<(), InvalidSetting> {
         if self.trusted.len() > MAX_TRUSTED {
             return Err(InvalidSetting::TooManyProxies { max: MAX_TRUSTED });
         }
-        Ok(())
+        check_range("proxy.idle_seconds", self.idle_seconds, 1..=MAX_IDLE_SECONDS)
     }
 
     fn is_trusted(&self, address: IpAddr) -> bool {
@@ -114,6 +151,13 @@ mod tests {
     }
 
     proptest::proptest! {
+        #[test]
+        fn an_idle_time_is_applied_or_refused(seconds in proptest::prop_oneof![0..3_u32, 7199..7203_u32, 0_u32..]) {
+            let proxy: Proxy = toml::from_str(&format!("allow_tls12 = true\nidle_seconds = {seconds}")).unwrap();
+            assert_eq!(proxy.check().is_ok(), (1..=7200).contains(&seconds));
+            assert_eq!(Proxy::new(true, Duration::from_secs(seconds.into())), proxy.check().ok().map(|()| proxy));
+        }
+
         #[test]
         fn nothing_that_a_client_sends_changes_its_address(forged in "[ -~]{0,40}|[0-9., ]{0,40}") {
             let appended = format!("{forged}, 192.0.2.2");

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
-use tokio_rustls::TlsAcceptor;
 
 use super::HttpError;
-use super::tls::load_tls_acceptor;
+use super::tls::Certificate;
 use crate::config::http::{HttpSettings, Token};
 
 /// A listener's current certificate and tokens. Clones share them.
@@ -17,7 +16,7 @@ pub(crate) struct Credentials(Arc<RwLock<CredentialSet>>);
 
 /// Dropping one of the senders revokes the [`AccessGrant`]s that were made from it.
 struct CredentialSet {
-    tls: Option<TlsAcceptor>,
+    tls: Option<Arc<Certificate>>,
     tokens: Vec<(Token, watch::Sender<()>)>,
     /// Present as long as the listener has never had a token. Removing the last token does not bring it back, because
     /// that would admit the holder of that token, and everyone else.
@@ -55,7 +54,7 @@ impl Credentials {
         let tls = settings
             .tls
             .as_ref()
-            .map(|tls| load_tls_acceptor(dir, tls))
+            .map(|tls| Certificate::load(dir, tls))
             .transpose()?;
         let credentials = Self::default();
         credentials.replace(tls, &settings.tokens);
@@ -63,7 +62,7 @@ impl Credentials {
     }
 
     /// Replaces the certificate for new connections, and the tokens. The grants of tokens that remain stay valid.
-    pub(crate) fn replace(&self, tls: Option<TlsAcceptor>, tokens: &[Token]) {
+    pub(crate) fn replace(&self, tls: Option<Arc<Certificate>>, tokens: &[Token]) {
         let mut current = self.0.write();
         let with_sender = |token: &Token| {
             let kept = current.tokens.iter().find(|(old, _)| old.sha256 == token.sha256);
@@ -83,7 +82,7 @@ impl Credentials {
         current.anonymous.is_none() && current.tokens.is_empty()
     }
 
-    pub(crate) fn tls(&self) -> Option<TlsAcceptor> {
+    pub(crate) fn tls(&self) -> Option<Arc<Certificate>> {
         self.0.read().tls.clone()
     }
 

@@ -1,8 +1,8 @@
 //! The HTTP/1 listener. It accepts connections, counts them against their client's quota, terminates TLS, and closes
 //! stalled ones.
 //!
-//! A request head must arrive within [`HEAD_TIMEOUT`] and fit into [`MAX_HEAD_BYTES`]. A response may take any time, as
-//! long as the client reads some of it every [`WRITE_TIMEOUT`].
+//! A request head must arrive within the idle time of [`Proxy`] and fit into [`MAX_HEAD_BYTES`]. A response may take any
+//! time, as long as the client reads some of it every [`WRITE_TIMEOUT`].
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::Request;
 use axum::http::request::Parts;
+use axum::http::{Extensions, Request};
 use axum::response::IntoResponse as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -35,7 +35,7 @@ use tower::ServiceExt as _;
 use super::HttpError;
 use super::client_limits::{ClientAddr, ClientLimits, ConnectionPermit, MemoryReservation};
 use super::credentials::Credentials;
-use super::tls::load_tls_acceptor;
+use super::tls::Certificate;
 use crate::config::Proxy;
 use crate::config::http::Tls;
 use crate::panics::guard_task;
@@ -44,8 +44,8 @@ use crate::panics::guard_task;
 const BACKLOG: u32 = 1024;
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the head of a request may take, and how long an idle connection is kept.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often the certificate and key files are read.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum size of a request head, in bytes.
 const MAX_HEAD_BYTES: usize = 32 * 1024;
 /// Maximum number of headers in a request.
@@ -92,11 +92,21 @@ impl Listener {
         self.address
     }
 
-    /// Uses these files for new connections. After an error, nothing has changed.
+    /// Uses these files for new connections, and follows their changes. After an error, nothing has changed.
     pub fn load_tls(&self, tls: &Tls) -> Result<(), HttpError> {
         self.credentials
-            .replace(Some(load_tls_acceptor(Path::new(""), tls)?), &[]);
+            .replace(Some(Certificate::load(Path::new(""), tls)?), &[]);
         Ok(())
+    }
+
+    /// Whether the TLS files have become unusable, so that an earlier certificate is served.
+    pub fn has_stale_certificate(&self) -> bool {
+        self.credentials.tls().is_some_and(|certificate| certificate.is_stale())
+    }
+
+    /// The address that a request with these extensions came from. Of an IPv6 address, it has the first 64 bits.
+    pub fn client_address(request: &Extensions) -> Option<IpAddr> {
+        request.get().copied().map(ClientAddr::address)
     }
 
     /// An empty reservation from the quota of the request's client.
@@ -108,9 +118,21 @@ impl Listener {
 
     /// Serves until `stop` changes, and then waits up to `drain` for responses in progress.
     pub async fn serve(&self, socket: TcpListener, router: Router, stop: watch::Receiver<bool>, drain: Duration) {
+        self.serve_behind(Proxy::default(), socket, router, stop, drain).await;
+    }
+
+    /// Like [`Self::serve`], with the settings for a proxy or load balancer.
+    pub async fn serve_behind(
+        &self,
+        proxy: Proxy,
+        socket: TcpListener,
+        router: Router,
+        stop: watch::Receiver<bool>,
+        drain: Duration,
+    ) {
         let context = ListenerContext {
             credentials: self.credentials.clone(),
-            proxy: Proxy::default(),
+            proxy,
             limits: Arc::clone(&self.limits),
             router,
         };
@@ -170,6 +192,7 @@ async fn serve_and_drain(
     let connections = GracefulShutdown::new();
     // Dropping the set aborts the connections that outlast the drain.
     let mut tasks = JoinSet::new();
+    tasks.spawn(refresh_certificate(context.credentials.clone()));
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -199,6 +222,16 @@ async fn serve_and_drain(
     }
     drop(listener);
     let _timed_out = timeout(drain, connections.shutdown()).await;
+}
+
+/// Keeps the certificate up to date with its files, and never returns. A hung file system delays no connection.
+async fn refresh_certificate(credentials: Credentials) {
+    loop {
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+        if let Some(certificate) = credentials.tls() {
+            let _cancelled = tokio::task::spawn_blocking(move || certificate.refresh()).await;
+        }
+    }
 }
 
 /// Signals `stop`, and shuts `runtime` down once all receivers of `stop` are dropped. It does not wait for that.
@@ -240,7 +273,8 @@ async fn on_connection(
     let mut stream = TimeoutStream::new(stream);
     stream.set_write_timeout(Some(WRITE_TIMEOUT));
     let stream = Box::pin(stream);
-    let result = match context.credentials.tls() {
+    let certificate = context.credentials.tls();
+    let result = match certificate.map(|it| it.acceptor(context.proxy.allows_tls12())) {
         None => serve_requests(stream, from.ip(), permit, context, watcher).await,
         Some(tls) => match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
             Ok(Ok(stream)) => serve_requests(stream, from.ip(), permit, context, watcher).await,
@@ -260,7 +294,7 @@ async fn serve_requests(
     context: Arc<ListenerContext>,
     watcher: Watcher,
 ) -> Result<(), ConnectionError> {
-    let permit = Mutex::new(permit);
+    let (permit, idle_time) = (Mutex::new(permit), context.proxy.idle_time());
     let service = service_fn(move |request: Request<Incoming>| {
         let client = ClientAddr::from(context.proxy.client_address(peer, request.headers()));
         // A trusted proxy's connection counts against the client that is using it.
@@ -277,7 +311,8 @@ async fn serve_requests(
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
+        // This timer starts when the previous response has ended.
+        .header_read_timeout(idle_time)
         .max_buf_size(MAX_HEAD_BYTES)
         .max_headers(MAX_HEADERS)
         .serve_connection(TokioIo::new(stream), service);

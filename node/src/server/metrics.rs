@@ -21,7 +21,7 @@ use super::listener::{self, ListenerContext};
 use crate::config::Proxy;
 
 /// The HTTP content type of the metrics response.
-pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// Maximum number of concurrent connections. One client address may use half of them.
 pub(crate) const MAX_CONNECTIONS: usize = 128;
 

@@ -7,14 +7,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quipu_crypto::key::PublicKey;
-use tokio_rustls::TlsAcceptor;
 
 use crate::api::http::HttpError;
 use crate::config::http::{HttpSettings, Tls};
 use crate::config::{self, CONFIG_FILE, ConfigError, ConfigFile, ExtraSections};
 use crate::membership::deny::DenyList;
 use crate::server::credentials::Credentials;
-use crate::server::tls::load_tls_acceptor;
+use crate::server::tls::Certificate;
 use crate::start::{PreparedNode, check_deny};
 use crate::telemetry::logging::{LogError, LogFilter};
 
@@ -110,8 +109,8 @@ impl Reloader {
             (&operations, &credentials.operations),
         ] {
             if let (Some(settings), Some(credentials)) = (settings, credentials) {
-                let load = |tls: &Tls| load_tls_acceptor(dir, tls);
-                let tls: Option<TlsAcceptor> = settings.tls.as_ref().map(load).transpose()?;
+                let load = |tls: &Tls| Certificate::load(dir, tls);
+                let tls = settings.tls.as_ref().map(load).transpose()?;
                 updates.push((credentials, tls, &settings.tokens));
             }
         }

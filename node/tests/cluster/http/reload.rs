@@ -119,9 +119,17 @@ fn both_listeners_get_a_new_certificate_and_tokens_unless_anything_is_wrong() {
         })
     };
     let (old_certificate, old_key) = (certificate(&dir), fs::read(dir.join("http.key")).unwrap());
-    certify(&dir);
-    let (new_certificate, new_key) = (certificate(&dir), fs::read(dir.join("http.key")).unwrap());
+    // The node follows the files that it uses, so only other files depend on the reload.
+    let new = dir.join("new");
+    fs::create_dir(&new).unwrap();
+    certify(&new);
+    let (new_certificate, new_key) = (certificate(&new), fs::read(new.join("http.key")).unwrap());
     edit(&dir, |config| {
+        config.operations.tls = Some(Tls {
+            certificate: "new/http.pem".into(),
+            key: "new/http.key".into(),
+        });
+        config.http.as_mut().unwrap().tls.clone_from(&config.operations.tls);
         config.log = "info,new=debug".to_owned();
         config.max_clients = 7;
         config.operations.tokens = vec![token("new")];
@@ -133,7 +141,7 @@ fn both_listeners_get_a_new_certificate_and_tokens_unless_anything_is_wrong() {
     };
     let refused = |config: String, key: &[u8], reason: &str| {
         fs::write(dir.join(CONFIG_FILE), config).unwrap();
-        fs::write(dir.join("http.key"), key).unwrap();
+        fs::write(new.join("http.key"), key).unwrap();
         let logged = reload(&served, FAILED);
         assert!(logged.contains(reason), "{logged}");
         assert_eq!(statuses(&old_certificate, "old"), [200, 400]);
@@ -147,8 +155,8 @@ fn both_listeners_get_a_new_certificate_and_tokens_unless_anything_is_wrong() {
     refused(plain.to_toml(), &new_key, "[http.tls] needs a restart");
 
     fs::write(dir.join(CONFIG_FILE), format!("engine = 'paxos'\n{}", good.to_toml())).unwrap();
-    fs::write(dir.join("http.key"), [b"\xef\xbb\xbf", &new_key[..], b"\n"].concat()).unwrap();
-    fs::set_permissions(dir.join("http.key"), fs::Permissions::from_mode(0o440)).unwrap();
+    fs::write(new.join("http.key"), [b"\xef\xbb\xbf", &new_key[..], b"\n"].concat()).unwrap();
+    fs::set_permissions(new.join("http.key"), fs::Permissions::from_mode(0o440)).unwrap();
     let logged = reload(&served, RELOADED);
     assert!(
         logged.contains("at the next start") && !logged.contains("chmod"),
@@ -161,4 +169,18 @@ fn both_listeners_get_a_new_certificate_and_tokens_unless_anything_is_wrong() {
     assert_eq!(statuses(&new_certificate, "new"), [200, 400]);
     assert_eq!(statuses(&new_certificate, "old"), [401, 401]);
     assert_eq!(filter(&new_certificate), "info,new=debug");
+
+    fs::remove_file(new.join("http.key")).unwrap();
+    certify(&new);
+    served
+        .network
+        .wait_until("both listeners have the renewed certificate", || {
+            served
+                .network
+                .logged(0)
+                .matches("loaded a changed TLS certificate")
+                .count()
+                == 2
+        });
+    assert_eq!(statuses(&certificate(&new), "new"), [200, 400]);
 }
