@@ -179,8 +179,9 @@ impl Policy {
 }
 
 impl Caller {
-    /// The caller's identity in printable ASCII: `token:NAME`, `oidc:ISSUER#SUBJECT` or `development`. It stays the
-    /// same when the caller gets a new token. Stored idempotency keys depend on it, so its format must never change.
+    /// The caller's identity in printable ASCII: `token:NAME`, `oidc:ISSUER#SUBJECT`, `oidc:ISSUER?CLAIM#SUBJECT` or
+    /// `development`. It stays the same when the caller gets a new token. Stored idempotency keys depend on it, so its
+    /// format must never change.
     pub(crate) fn id(&self) -> &str {
         &self.identity.id
     }

@@ -5,13 +5,13 @@
 //! | Step | Module |
 //! | --- | --- |
 //! | Accepted by the node's listener, with its timeouts, TLS and quotas | `server` |
-//! | Authenticated, and mapped to a member key and namespaces | `auth`, `config`, `member` |
+//! | Authenticated, and mapped to a member key and namespaces | `auth`, `auth_log`, `config`, `member` |
 //! | Parsed, and checked against those namespaces | `planner`, `scope` |
 //! | Looked up by its idempotency key; or else planned, signed, recorded and sent | `delivery`, `audit`, `log` |
 //! | Answered | `reply` |
 //!
-//! `reads` serves the reads and events of the node's API, `private` the private values, `health` the probes, and
-//! `openapi` the description.
+//! `reads` serves the reads and events of the node's API, `private` the private values, `health` the probes, `metrics`
+//! the metrics, and `openapi` the description.
 //!
 //! # Invariants
 //!
@@ -24,11 +24,13 @@
 
 mod audit;
 mod auth;
+mod auth_log;
 mod config;
 mod delivery;
 mod health;
 mod log;
 mod member;
+mod metrics;
 mod openapi;
 mod planner;
 mod private;

@@ -1,20 +1,22 @@
 //! Starts the gateway, serves its routes, and stops it.
 
 use std::fs::DirBuilder;
-use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use axum::Router;
+use axum::extract::State;
 use axum::http::{Method, Uri};
-use axum::middleware::map_response;
+use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::Response;
 use axum::routing::{get, post, put};
 use futures_util::future::join_all;
 use quipu_crypto::id::NetworkId;
+use quipu_node::config::Proxy;
 use quipu_node::config::http::Tls;
 use quipu_node::server::{HttpError, Listener, NO_ROUTE, Problem, Shutdown, WRONG_METHOD};
 use sd_notify::NotifyState;
@@ -23,14 +25,15 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
-use crate::auth::Authenticator;
+use crate::auth::{Authenticator, Caller};
 use crate::config::{ConfigError, ConfigFile};
 use crate::delivery::Deliveries;
+use crate::metrics::{self, Metrics};
 use crate::planner::Connect;
 use crate::private::{self, PrivateValues};
 use crate::state::{Gateway, GatewayState};
 use crate::write::routes;
-use crate::{health, openapi, reads};
+use crate::{auth_log, health, openapi, reads};
 
 /// How long a stop waits for requests in progress.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -106,6 +109,8 @@ pub struct Server {
     stop: watch::Sender<bool>,
     shutdown: Shutdown,
     hangups: Signal,
+    metrics: Arc<Metrics>,
+    proxy: Proxy,
 }
 
 impl Server {
@@ -166,7 +171,21 @@ impl Server {
             stop,
             shutdown: Shutdown::listen().map_err(StartError::Signals)?,
             hangups: signal(SignalKind::hangup()).map_err(StartError::Signals)?,
+            metrics: Arc::new(Metrics::new()),
+            proxy: Proxy::default(),
         })
+    }
+
+    /// Sets the TLS versions and the idle time that a proxy or load balancer needs.
+    #[must_use]
+    pub fn behind(self, proxy: Proxy) -> Self {
+        Self { proxy, ..self }
+    }
+
+    /// A function that returns the current metrics as OpenMetrics text.
+    pub fn metrics(&self) -> impl Fn() -> Result<String, fmt::Error> + Clone + Send + Sync + use<> {
+        let (metrics, gateway) = (Arc::clone(&self.metrics), self.gateway.clone());
+        move || metrics.render(&gateway)
     }
 
     /// The base URL, with the port that was bound.
@@ -186,7 +205,8 @@ impl Server {
         tracing::info!(url = self.url(), "the gateway has started");
         notify(NotifyState::Ready);
         let gateway = self.gateway;
-        let serving = (gateway.listener).serve(self.socket, router(&gateway), self.stop.subscribe(), DRAIN_TIMEOUT);
+        let (router, stop) = (router(&gateway, self.metrics), self.stop.subscribe());
+        let serving = (gateway.listener).serve_behind(self.proxy, self.socket, router, stop, DRAIN_TIMEOUT);
         let ((), stopped_at) = tokio::join!(serving, async {
             self.shutdown.run_until(reload_tls_on(self.hangups, &gateway)).await;
             tracing::info!("the gateway is stopping");
@@ -222,7 +242,9 @@ fn notify(state: NotifyState<'_>) {
     }
 }
 
-fn router(gateway: &Gateway) -> Router {
+fn router(gateway: &Gateway, metrics: Arc<Metrics>) -> Router {
+    let counted = from_fn_with_state(Arc::clone(&metrics), metrics::record);
+    let scrape = move |_: Caller, State(gateway): State<Gateway>| std::future::ready(metrics.response(&gateway));
     let private = get(private::read::get)
         .put(routes::put_private)
         .delete(routes::erase_private);
@@ -234,10 +256,13 @@ fn router(gateway: &Gateway) -> Router {
         .route("/v1/state/{namespace}/{*key}", put(routes::put))
         .route("/livez", get(health::live))
         .route("/readyz", get(health::ready))
+        .route("/metrics", get(scrape))
         .route("/openapi.json", get(openapi::serve))
         .method_not_allowed_fallback(async |method: Method| {
             Problem::new(WRONG_METHOD, format!("this route does not support {method}"))
         })
         .fallback(async |uri: Uri| Problem::new(NO_ROUTE, format!("the gateway has no route '{}'", uri.path())))
+        .layer(from_fn_with_state(Arc::default(), auth_log::record))
+        .layer(counted)
         .with_state(gateway.clone())
 }

@@ -15,10 +15,11 @@ use quipu_gateway::{
 use quipu_genesis::Genesis;
 use quipu_ledger::operation::Namespace;
 use quipu_node::config::http::Tls;
-use quipu_node::config::owner;
+use quipu_node::config::{Proxy, owner};
 use serde::Serialize;
 use tokio::runtime::{Builder, Runtime};
 
+use super::metrics::serve_metrics;
 use crate::args::archive::S3Args;
 use crate::args::{GlobalArgs, path_parser};
 use crate::commands::devnet::shards::{http_urls, shard_dirs};
@@ -43,15 +44,24 @@ pub(crate) struct Gateway {
     /// The file that lists the callers and their keys [default: gateway.toml in --dir].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Serve HTTPS with this certificate chain in PEM. SIGHUP reads it and its key again.
+    /// Serve HTTPS with this certificate chain in PEM. It and its key are read again when they change.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_certificate: Option<PathBuf>,
     /// The certificate's private key in PEM.
     #[arg(long, value_name = "FILE", requires = "tls_certificate")]
     tls_key: Option<PathBuf>,
+    /// With --tls-certificate, accept TLS 1.2 in addition to TLS 1.3.
+    #[arg(long)]
+    allow_tls12: bool,
     /// Listen on an address other than loopback without TLS, for example behind a proxy that terminates it.
     #[arg(long, conflicts_with = "tls_certificate")]
     allow_plain_http: bool,
+    /// How long an idle connection is kept, from 1s to 2h. Set it above the idle time of a load balancer.
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = read_duration)]
+    idle_timeout: Duration,
+    /// Also serve /metrics on this TCP address, without TLS or a token.
+    #[arg(long, value_name = "IP:PORT")]
+    metrics: Option<SocketAddr>,
     /// How long an idempotency key is kept.
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = read_retention)]
     retention: Duration,
@@ -111,6 +121,8 @@ impl Gateway {
         if let Some(GatewayCommand::Token(command)) = self.command {
             return command.run(output);
         }
+        let proxy = Proxy::new(self.allow_tls12, self.idle_timeout)
+            .ok_or_else(|| CliError::usage("--idle-timeout must be whole seconds, from 1s to 2h"))?;
         let genesis = genesis_of(global)?;
         let development_key = self.development_key(global, &genesis);
         let dir = self.dir.ok_or_else(|| CliError::usage("--dir is required"))?;
@@ -155,6 +167,7 @@ impl Gateway {
         });
         let result = runtime.block_on(async {
             let server = Server::start_with(settings, config, private).await?;
+            let _metrics = serve_metrics(self.metrics, server.metrics())?;
             let started = Started {
                 url: server.url(),
                 token_file,
@@ -163,7 +176,7 @@ impl Gateway {
             if let Some(file) = started.token_file {
                 output.note(format_args!("the token for this development network is in {file}"));
             }
-            server.run().await;
+            server.behind(proxy).run().await;
             Ok(())
         });
         // An ssh-agent or a DNS lookup may hang.

@@ -1,10 +1,10 @@
-//! Starting and stopping, probes, TLS, keys in an agent, and the OpenAPI document.
+//! Starting and stopping, probes, metrics, TLS, keys in an agent, and the OpenAPI document.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use quipu_testkit::http::{self, Response};
-use quipu_testkit::{SshAgent, find_program, skip, wait_until};
+use quipu_testkit::{SshAgent, find_program, reserve_address, skip, wait_until};
 use rustix::process::Signal;
 
 use super::Gateway;
@@ -41,6 +41,7 @@ fn unsafe_or_unusable_settings_are_refused() {
             "not a directory",
         ),
         ("--retention 0s", "at least 1s"),
+        ("--key missing.key --idle-timeout 3h", "from 1s to 2h"),
     ] {
         let output = network.run(&format!("gateway --dir gateway {options}")).expect(2);
         assert!(output.err.contains(cause), "{options}: {}", output.err);
@@ -96,16 +97,63 @@ fn it_serves_tls_and_reloads_only_a_valid_certificate() {
     let probe = || network.tool("curl", &request);
     assert_eq!(probe().expect(0).out, "ok\n");
     assert!(http::request(gateway.address, "GET /livez", &[], b"").is_err());
+    assert_ne!(network.tool("curl", &format!("--tls-max 1.2 {request}")).code, Some(0));
 
     network.write("tls.key", "");
     gateway.process.signal(Signal::HUP);
     gateway.process.wait_for_log("keeping the previous");
     probe().expect(0);
     network.tool("openssl", issue).expect(0);
-    assert_ne!(probe().code, Some(0));
     gateway.process.signal(Signal::HUP);
     gateway.process.wait_for_log("reloaded the TLS");
     probe().expect(0);
+}
+
+#[test]
+fn it_counts_requests_and_logs_failed_authentications() {
+    let (network, scraped) = (Network::created(1), reserve_address());
+    let options = ["--metrics", &scraped.to_string()];
+    let gateway = Gateway::start(network.dir(), &network.path("gateway"), &options);
+    let headers = [
+        ("Authorization", "Bearer hunter2"),
+        ("X-Forwarded-For", "hunter2, a\u{2028}b"),
+    ];
+    for index in 0..30 {
+        let response = gateway.send("PUT", &format!("/v1/state/default/hunter2-{index}"), &headers, b"");
+        response.refused(401, "unauthorized");
+    }
+    let log = gateway.log();
+    let line = log.lines().find(|line| line.contains("authentication failed")).unwrap();
+    assert!(
+        line.is_ascii() && line.contains("peer=127.0.0.1") && line.contains("xa8b"),
+        "{line}"
+    );
+    assert!(
+        line.contains("unknown or has been revoked") && !log.contains("hunter2"),
+        "{log}"
+    );
+
+    assert_eq!(http::get(gateway.address, "/metrics").status, 401);
+    for page in [gateway.get("/metrics"), http::get(scraped, "/metrics")] {
+        assert_eq!(
+            page.metric::<u64>(r#"quipu_gateway_requests_total{kind="write",status="401"}"#),
+            30
+        );
+        assert_eq!(
+            page.metric::<u64>(r#"quipu_gateway_request_duration_seconds_count{kind="write"}"#),
+            30
+        );
+        for name in page
+            .text()
+            .lines()
+            .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
+        {
+            assert!(
+                include_str!("../../../../docs/gateway.md").contains(name),
+                "the manual lacks {name}"
+            );
+        }
+    }
 }
 
 #[test]
@@ -156,4 +204,64 @@ fn the_document_is_complete_and_each_of_its_ledger_routes_needs_a_token() {
     parsed.sort_unstable();
     let described = document["components"]["schemas"]["RequestedOperation"]["properties"].as_object();
     assert_eq!(Vec::from_iter(described.unwrap().keys()), parsed);
+}
+
+mod full_tier {
+    use std::time::{Duration, Instant};
+
+    use quipu_testkit::http::Connection;
+
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier"]
+    fn it_serves_tls_1_2_on_request_and_follows_its_certificate_files() {
+        if find_program("openssl").and(find_program("curl")).is_none() {
+            return skip("openssl or curl is not installed");
+        }
+        let (network, scraped) = (Network::created(1), reserve_address());
+        for name in ["old", "new"] {
+            let issue = format!(
+                "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} \
+                 -addext subjectAltName=IP:127.0.0.1 -keyout {name}.key -out {name}.crt"
+            );
+            network.tool("openssl", &issue).expect(0);
+        }
+        let install = |from, to| std::fs::copy(network.path(from), network.path(to)).unwrap();
+        install("old.crt", "tls.crt");
+        install("old.key", "tls.key");
+        let options = format!("--tls-certificate tls.crt --tls-key tls.key --allow-tls12 --metrics {scraped}");
+        let gateway = Gateway::start(network.dir(), &network.path("gateway"), &words(&options));
+        let check = |certificate: &str, is_stale: u8| {
+            for version in ["--tls-max 1.2", "--tlsv1.3"] {
+                let request = format!(
+                    "-sS --noproxy * {version} --cacert {certificate} https://{}/livez",
+                    gateway.address
+                );
+                network.tool("curl", &request).expect(0);
+            }
+            assert_eq!(
+                http::get(scraped, "/metrics").metric::<u8>("quipu_gateway_certificate_stale"),
+                is_stale
+            );
+        };
+        check("old.crt", 0);
+        install("new.crt", "tls.crt");
+        gateway.process.wait_for_log("keeping the previous certificate");
+        check("old.crt", 1);
+        install("new.key", "tls.key");
+        gateway.process.wait_for_log("loaded a changed TLS certificate");
+        check("new.crt", 0);
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn an_idle_connection_is_kept_for_the_given_time() {
+        let network = Network::created(1);
+        let gateway = Gateway::start(network.dir(), &network.path("gateway"), &["--idle-timeout", "17s"]);
+        let (mut connection, started) = (Connection::open(gateway.address).unwrap(), Instant::now());
+        assert_eq!(connection.request("GET /livez", &[], b"").unwrap().status, 200);
+        assert!(connection.is_ended());
+        assert!(started.elapsed() >= Duration::from_secs(17));
+    }
 }
