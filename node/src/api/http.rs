@@ -11,6 +11,7 @@
 //! - No route takes a lock that consensus waits for.
 //! - A large response counts against its client's memory quota until it has been sent.
 
+mod accept;
 mod asset_records;
 pub(crate) mod auth;
 mod block_cache;

@@ -8,14 +8,13 @@ use std::str::FromStr;
 
 use axum::extract::FromRequestParts;
 use axum::http::Uri;
-use axum::http::header::ACCEPT;
 use axum::http::request::Parts;
 use quipu_client::protocol::{Consistency, MAX_PAGE_ENTRIES};
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::Name;
 use quipu_ledger::range::KeyRange;
 
-use super::names;
+use super::{accept, names};
 use crate::server::problem::Problem;
 
 /// The page size if the request has no `limit`.
@@ -26,7 +25,7 @@ pub struct Params {
     uri: Uri,
     path: Vec<Vec<u8>>,
     query: Vec<(String, Vec<u8>)>,
-    /// Whether the `Accept` header asks for raw bytes instead of JSON.
+    /// Whether the `Accept` header prefers raw bytes to JSON.
     pub raw: bool,
 }
 
@@ -40,10 +39,7 @@ impl<S: Sync> FromRequestParts<S> for Params {
         let query = parts.uri.query().unwrap_or_default();
         let fields = query.split('&').filter(|field| !field.is_empty());
         let query = fields.map(parse_field).collect::<Result<_, _>>()?;
-        let accepted = parts.headers.get_all(ACCEPT).iter();
-        let raw = accepted
-            .filter_map(|accepted| accepted.to_str().ok())
-            .any(|accepted| accepted.contains("application/octet-stream"));
+        let raw = accept::prefers_raw(&parts.headers);
         let uri = parts.uri.clone();
         Ok(Self { uri, path, query, raw })
     }
