@@ -35,7 +35,10 @@ const WRITE_ERRORS: [(&str, &str); 4] = [
         "A request with this Idempotency-Key is in progress, or a key is locked or has changed; retry",
     ),
     ("413", "The request is too large"),
-    ("415", "The Content-Type is missing or not supported"),
+    (
+        "415",
+        "The Content-Type is missing or not supported, or the body has a Content-Encoding",
+    ),
 ];
 
 #[derive(OpenApi)]

@@ -41,6 +41,24 @@ pub enum Text {
     },
 }
 
+/// Bytes as in `Text`, or null.
+// Describes an `Option<Text>` of a response. A generated Java client takes null only if the type itself lists it.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "it only describes the JSON")]
+pub(crate) enum NullableText {
+    Text(String),
+    Hex { hex: String },
+    Null,
+}
+
+/// Raw bytes.
+// Only for the API description, in which `Vec<u8>` would be a JSON array of numbers.
+#[derive(Debug, ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[non_exhaustive]
+pub struct Binary(pub Vec<u8>);
+
 /// The position of a transaction in the chain. It is also the version of the values that the transaction wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Place)]

@@ -143,6 +143,12 @@ pub const WRONG_MEDIA_TYPE: ProblemType = (
     "The content type is not supported",
     "see /openapi.json for the content types of this route",
 );
+pub(crate) const WRONG_ENCODING: ProblemType = (
+    "wrong_encoding",
+    StatusCode::UNSUPPORTED_MEDIA_TYPE,
+    "The encoding of the body is not supported",
+    "send the body uncompressed, and without that header",
+);
 pub(crate) const TOO_MANY_REQUESTS: ProblemType = (
     "too_many_requests",
     StatusCode::TOO_MANY_REQUESTS,
@@ -267,6 +273,10 @@ impl IntoResponse for Problem {
         if let Some(ms) = self.retry_after_ms {
             let seconds = HeaderValue::from(ms.div_ceil(1000).max(1));
             response.headers_mut().insert(header::RETRY_AFTER, seconds);
+        }
+        if self.code == WRONG_ENCODING.0 {
+            let coding = HeaderValue::from_static("identity");
+            response.headers_mut().insert(header::ACCEPT_ENCODING, coding);
         }
         if status == StatusCode::UNAUTHORIZED {
             let scheme = HeaderValue::from_static("Bearer");

@@ -9,7 +9,7 @@ use quipu_client::private::PrivateValue;
 use quipu_client::protocol::Entry;
 use quipu_node::api::http::Params;
 use quipu_node::api::http::view::EntryView;
-use quipu_node::server::{MemoryReservation, Problem};
+use quipu_node::server::{Binary, MemoryReservation, Problem};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -37,7 +37,7 @@ struct PrivateValueView {
     params(KeyPath, ("at" = Option<u64>, Query, description = "Read the value as it was after this block")),
     responses(
         (status = 200, description = "The value",
-            content((PrivateValueView = "application/json"), (Vec<u8> = "application/octet-stream"))),
+            content((PrivateValueView = "application/json"), (inline(Binary) = "application/octet-stream"))),
         (status = 410, description = "The key has been erased"),
         (status = 413, description = "The value exceeds the gateway's limit for a body"),
         (status = 502, description = "A vault file or a record is damaged"),

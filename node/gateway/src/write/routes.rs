@@ -2,7 +2,7 @@
 #![expect(unused_qualifications, reason = "utoipa generates them for shared parameters")]
 
 use axum::response::Response;
-use quipu_node::server::{BodyFormat, Problem, WRONG_MEDIA_TYPE};
+use quipu_node::server::{Binary, BodyFormat, Problem, WRONG_MEDIA_TYPE, check_write_headers};
 use utoipa::IntoParams;
 
 use super::WriteRequest;
@@ -52,7 +52,7 @@ pub(crate) async fn apply(request: WriteRequest) -> Result<Response, Problem> {
         ("key" = String, Path, min_length = 1, description = "The key, percent-encoded", example = "greeting"),
         Idempotency, Wait,
     ),
-    request_body(content((PutRequest = "application/json"), (Vec<u8> = "application/octet-stream"))),
+    request_body(content((PutRequest = "application/json"), (inline(Binary) = "application/octet-stream"))),
     responses(
         (status = 200, description = "The value was written", body = WriteResult),
         (status = 422, description = "The ledger refuses the put, or the Idempotency-Key has another request"),
@@ -89,7 +89,7 @@ pub(crate) async fn pay(request: WriteRequest) -> Result<Response, Problem> {
         KeyPath, Idempotency, Wait,
         ("readers" = Option<String>, Query, description = "Organisations to add as readers, separated by commas"),
     ),
-    request_body(content((PrivatePutRequest = "application/json"), (Vec<u8> = "application/octet-stream"))),
+    request_body(content((PrivatePutRequest = "application/json"), (inline(Binary) = "application/octet-stream"))),
     responses(
         (status = 200, description = "The value is in the vault, and its hash in the chain", body = WriteResult),
         (status = 410, description = "The key has been erased"),
@@ -113,6 +113,7 @@ pub(crate) async fn put_private(request: WriteRequest) -> Result<Response, Probl
     ),
 )]
 pub(crate) async fn erase_private(request: WriteRequest) -> Result<Response, Problem> {
+    check_write_headers(&request.parts.headers)?;
     request.gateway.clone().detach(Box::pin(request.erase_private())).await
 }
 

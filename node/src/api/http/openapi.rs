@@ -31,7 +31,10 @@ const COMMON_ERRORS: [(&str, &str); 6] = [
 const BODY_ERRORS: [(&str, &str); 3] = [
     ("408", "The request did not arrive in time"),
     ("413", "The request is too large"),
-    ("415", "The Content-Type is missing or not supported"),
+    (
+        "415",
+        "The Content-Type is missing or not supported, or the body has a Content-Encoding",
+    ),
 ];
 
 /// Error responses of the routes that require a token.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use crate::server::json::{Text, TransactionPosition};
+use crate::server::json::{NullableText, Text, TransactionPosition};
 
 /// Maximum number of operations that a history entry lists.
 const MAX_OUTLINES: usize = 20;
@@ -24,12 +24,13 @@ pub(super) enum OperationView {
     Require {
         namespace: String,
         key: Text,
+        #[schema(value_type = ConditionSchema)]
         condition: ConditionView,
     },
 }
 
 /// The condition of a `require` operation.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum ConditionView {
     /// The key has no value.
@@ -65,11 +66,12 @@ pub(super) struct OperationOutline {
     target: KeyView,
     /// Only in a `require` operation.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<ConditionSchema>)]
     condition: Option<ConditionOutline>,
 }
 
 /// The condition of a `require` operation, without its value.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum ConditionOutline {
     /// The key has no value.
@@ -80,6 +82,34 @@ enum ConditionOutline {
     Version(TransactionPosition),
     /// The key has a specific value. It is always null here; get the transaction to see it.
     Value(Option<Text>),
+}
+
+/// The condition of a `require` operation.
+// Describes `ConditionView` and `ConditionOutline`. Generated clients cannot tell the alternatives of their derived
+// schemas apart, which are two strings and two objects.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+#[schema(as = ConditionView)]
+#[expect(dead_code, reason = "it only describes the JSON")]
+enum ConditionSchema {
+    Existence(Existence),
+    /// Has one of the two fields.
+    Comparison {
+        /// The key's value has this version.
+        version: Option<TransactionPosition>,
+        /// The key has this value. It is null in a history entry; get the transaction to see it.
+        #[schema(value_type = NullableText, required = false)]
+        value: Option<Text>,
+    },
+}
+
+/// Whether the key has a value.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[expect(dead_code, reason = "it only describes the JSON")]
+enum Existence {
+    Absent,
+    Present,
 }
 
 /// The `operations` of a transaction, as the HTTP API shows them.

@@ -213,6 +213,9 @@ fn an_invalid_request_is_answered_with_what_is_wrong() {
     submit(&vec![0; 400_000], &BYTES).refused(413, "too_large");
     submit(b"{}", &[("Content-Type", "application/json")]).refused(400, "invalid_request");
     submit(b"a=b", &[("Content-Type", "application/x-www-form-urlencoded")]).refused(415, "wrong_media_type");
+    let valid = served.put("a", "b");
+    submit(valid.bytes(), &[BYTES[0], ("If-None-Match", "*")]).refused(400, "invalid_request");
+    submit(valid.bytes(), &[BYTES[0], ("Content-Encoding", "gzip")]).refused(415, "wrong_encoding");
     let mut forged = served.put("a", "b").bytes().to_vec();
     *forged.last_mut().unwrap() ^= 1;
     submit(&forged, &BYTES).refused(422, "bad_signature");

@@ -13,7 +13,7 @@ use crate::api::http::certificate::CertifiedBy;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, ApiResult, certificate, hash_index, spec};
 use crate::server::client_limits::MemoryReservation;
-use crate::server::json::{Digest, Number};
+use crate::server::json::{Binary, Digest, Number};
 use crate::server::problem::{NOT_FOUND, Problem};
 
 /// A page ends once its blocks total this many bytes.
@@ -112,7 +112,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
     responses(
         (status = 200, description = "The block; the binary form is specified in `ledger/FORMAT.md`", content(
             (BlockView = "application/json"),
-            (Vec<u8> = "application/octet-stream"),
+            (inline(Binary) = "application/octet-stream"),
         )),
         (status = 404, description = "This node has not executed the block, or no longer has it"),
     ),

@@ -17,7 +17,7 @@ use crate::api::http::params::Params;
 use crate::api::http::policies::{is_upgraded, policy_of};
 use crate::api::http::{Api, ApiResult, available, freshness, spec};
 use crate::server::client_limits::MemoryReservation;
-use crate::server::json::{Digest, Number, Text, TransactionPosition};
+use crate::server::json::{Binary, Digest, Number, Text, TransactionPosition};
 use crate::server::problem::{INTERNAL, NOT_CERTIFIED, NOT_FOUND, Problem};
 
 /// A key of the world state with its value.
@@ -121,7 +121,7 @@ pub(in crate::api::http) async fn list(api: Api, memory: MemoryReservation, mut 
         (status = 200, description = "The value; raw bytes come with Quipu-Height, Quipu-Version and Quipu-In-Doubt",
             content(
                 (ValueView = "application/json"),
-                (Vec<u8> = "application/octet-stream"),
+                (inline(Binary) = "application/octet-stream"),
             )),
         (status = 404, description = "The key has no value, or this node does not have the required blocks"),
         (status = 409, description = "The namespace is sharded, and this ledger does not serve the key's bucket"),
@@ -178,7 +178,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
             description = "Maximum age of the certified block in seconds; a quiet network adds a block. Not with `at`"),
     ),
     responses(
-        (status = 200, description = "The proof", body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = 200, description = "The proof",
+            body = inline(Binary), content_type = "application/octet-stream"),
         (status = 404, description = "This node has pruned the required blocks or has not fetched them yet"),
         (status = 409, description = "The state is not certified yet; retry"),
     ),

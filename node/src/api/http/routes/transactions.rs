@@ -28,7 +28,7 @@ use crate::mempool::admission;
 use crate::protocol::responder::Responder;
 use crate::server::body::{self, BodyFormat};
 use crate::server::client_limits::{ClientAddr, MemoryReservation};
-use crate::server::json::Digest;
+use crate::server::json::{Binary, Digest};
 use crate::server::problem::{NODES_NOT_READY, NOT_CERTIFIED, NOT_FOUND, Problem};
 
 /// The largest and the default value of the `timeout` parameter.
@@ -94,7 +94,7 @@ enum PendingStatus {
             description = "Maximum wait in seconds; default 30"),
     ),
     request_body(content(
-        (Vec<u8> = "application/octet-stream"),
+        (inline(Binary) = "application/octet-stream"),
         (Submission = "application/json"),
     )),
     responses(
@@ -175,7 +175,7 @@ pub(in crate::api::http) async fn submit(
     responses(
         (status = 200, description = "The executed transaction", content(
             (Transaction = "application/json"),
-            (Vec<u8> = "application/octet-stream"),
+            (inline(Binary) = "application/octet-stream"),
         )),
         (status = 404, description = "The transaction is not in any block that this node has executed"),
     ),
@@ -218,7 +218,8 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
                            a block"),
     ),
     responses(
-        (status = 200, description = "The receipt", body = Vec<u8>, content_type = "application/octet-stream"),
+        (status = 200, description = "The receipt",
+            body = inline(Binary), content_type = "application/octet-stream"),
         (status = 404, description = "The transaction is not in any executed block"),
         (status = 409, description = "The outcome is not certified yet; retry"),
     ),
