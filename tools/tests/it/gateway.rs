@@ -3,6 +3,7 @@
 mod auth;
 mod examples;
 pub(crate) mod once;
+mod openapi;
 mod private;
 mod reads;
 mod server;

@@ -131,6 +131,8 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
         let mut programs = vec![downloads::nginx(&target), downloads::seaweedfs(&target)];
         if purpose != Purpose::Tests {
             programs.extend(conda::installed(&target).map(Some).chain([downloads::etcd(&target)]));
+            let generator = downloads::openapi_generator(&target).map(|folder| folder.display().to_string());
+            environment.extend(generator.map(|folder| ("QUIPU_TEST_OPENAPI_GENERATOR".to_owned(), folder)));
         }
         let programs = programs.iter().flatten().filter(|program| program.is_absolute());
         path.extend(programs.filter_map(|program| program.parent().map(Path::to_owned)));

@@ -234,6 +234,9 @@ fn values_are_exact_up_to_the_limit_and_each_failure_has_its_code() {
     assert_eq!(paths(network.path("vault")).len(), 4);
     let large = vec![0xff; MAX_BYTES + 1];
     put_bytes(PRICE, &large[1..]).expect(200);
+    super::openapi::check_description(&gateway);
+    let both = gateway.send("GET", PRICE, &[("Accept", &format!("application/json, {BYTES}"))], b"");
+    assert_eq!(both.header("content-type"), Some("application/json"));
     let raw = gateway.send("GET", PRICE, &[("Accept", BYTES)], b"");
     assert_eq!(
         (&raw.body[..], raw.header("cache-control")),

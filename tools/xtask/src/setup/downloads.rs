@@ -17,6 +17,13 @@ const CARGO_SEMVER_CHECKS: &str = "cargo-semver-checks@0.51.0";
 const SEAWEEDFS: &str = "seaweedfs=4.09";
 const OPENSSH: &str = "openssh=10.5p1";
 const CYCLONEDX: &str = "cyclonedx-python-lib[json-validation]==11.12.0";
+/// The generator, and what the Python clients that it generates import.
+const OPENAPI_GENERATOR: [&str; 4] = [
+    "openapi-generator-cli==7.26.0",
+    "pydantic==2.13.4",
+    "python-dateutil==2.9.0.post0",
+    "urllib3==2.8.1",
+];
 
 /// `cargo deb`, which makes the package.
 pub(crate) fn cargo_deb(target: &Path) -> Option<PathBuf> {
@@ -110,6 +117,15 @@ pub(crate) fn cyclonedx_folder(target: &Path) -> PathBuf {
 
 pub(super) fn install_cyclonedx(target: &Path) {
     super::pip_install(&cyclonedx_folder(target), &[CYCLONEDX]);
+}
+
+/// The folder with the Python packages of openapi-generator.
+pub(super) fn openapi_generator(target: &Path) -> Option<PathBuf> {
+    Some(target.join("openapi-generator")).filter(|folder| folder.join("openapi_generator_cli").is_dir())
+}
+
+pub(super) fn install_openapi_generator(target: &Path) {
+    super::pip_install(&target.join("openapi-generator"), &OPENAPI_GENERATOR);
 }
 
 /// Installs a package into `folder` if micromamba is on the `PATH`. Returns whether it succeeded.

@@ -242,13 +242,24 @@ pub(super) const FULL_TIER: &[Need] = &[
     Need {
         name: "JDK",
         advice: "put the java and javac of a JDK 17 or later on the PATH",
-        ..debian("default-jdk-headless", "runs the Java example", |_| {
-            version("javac", &["--release", "17", "--version"])
-        })
+        ..debian(
+            "default-jdk-headless",
+            "runs the Java example and openapi-generator",
+            |_| version("javac", &["--release", "17", "--version"]),
+        )
     },
     debian("checkstyle", "lints the Java example", |_| {
         location(quipu_testkit::find_program("checkstyle"))
     }),
+    Need {
+        name: "openapi-generator",
+        why: "generates a client of the gateway in a test",
+        advice: "check that pip can reach PyPI",
+        find: |target| location(downloads::openapi_generator(target)),
+        package: None,
+        install: Some((FROM_PYPI, downloads::install_openapi_generator)),
+        optional: true,
+    },
     Need {
         name: "oidc-provider",
         why: "is the identity provider in a test of the gateway",
