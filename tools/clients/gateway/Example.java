@@ -21,7 +21,7 @@ public final class Example {
                java Example.java pay NAMESPACE ID AMOUNT ASSET FROM TO
                java Example.java watch NAMESPACE [LAST-EVENT-ID]
         Set QUIPU_GATEWAY to the gateway's URL, and QUIPU_TOKEN to your token.""";
-    private static final int ATTEMPTS = 30;
+    private static final int MAX_SENDS = 30;
     private static final Duration PAUSE = Duration.ofSeconds(1);
     /** Longer than the gateway waits for the ledger, and than the interval between a stream's keep-alives. */
     private static final Duration TIMEOUT = Duration.ofSeconds(45);
@@ -50,28 +50,35 @@ public final class Example {
     /** Sets a key, and returns the outcome as JSON. */
     String put(String namespace, String key, String value) throws IOException, InterruptedException, RefusedException {
         String path = "/v1/state/" + escape(namespace) + "/" + escape(key);
-        return write("PUT", path, "{\"value\":" + quote(value) + "}", UUID.randomUUID().toString());
+        return write("PUT", path, "{\"value\":" + quote(value) + "}");
     }
 
-    /** Pays at most once for an id. Take the id from your own records, so that it is the same after a crash. */
+    /**
+     * Pays at most once for an id, however often it is called. Take the id from your own records, so that it is the
+     * same after a crash, a refusal or an unknown outcome.
+     */
     String pay(String namespace, String id, String amount, String asset, String from, String to)
             throws IOException, InterruptedException, RefusedException {
         String body = "{\"namespace\":%s,\"id\":%s,\"amount\":%s,\"asset\":%s,\"from\":%s,\"to\":%s}"
             .formatted(quote(namespace), quote(id), quote(amount), quote(asset), quote(from), quote(to));
-        return write("POST", "/v1/payments", body, id);
+        return write("POST", "/v1/payments", body);
     }
 
-    /** Sends the same request with the same key until its outcome is known. An IOException means that it is not. */
-    private String write(String method, String path, String body, String idempotencyKey)
+    /**
+     * Makes one attempt: sends the same request with the same key until its outcome is known. An IOException means that
+     * it is not. Each attempt has a new key, because the gateway replays a refusal for the old one.
+     */
+    private String write(String method, String path, String body)
             throws IOException, InterruptedException, RefusedException {
+        String idempotencyKey = UUID.randomUUID().toString();
         HttpRequest request = HttpRequest.newBuilder(URI.create(gateway + path))
             .method(method, HttpRequest.BodyPublishers.ofString(body))
             .header("Authorization", authorization)
             .header("Content-Type", "application/json")
-            .header("Idempotency-Key", quote(idempotencyKey))
+            .header("Idempotency-Key", idempotencyKey)
             .timeout(TIMEOUT)
             .build();
-        for (int attempt = 0; attempt < ATTEMPTS; attempt++) {
+        for (int sent = 0; sent < MAX_SENDS; sent++) {
             try {
                 HttpResponse<String> response = client.send(request, HttpResponse.BodyHandlers.ofString());
                 check(response.statusCode(), response.body());

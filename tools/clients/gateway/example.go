@@ -14,7 +14,6 @@ import (
 	"net/http"
 	"net/url"
 	"os"
-	"strconv"
 	"strings"
 	"time"
 )
@@ -25,7 +24,7 @@ const usage = `usage: go run example.go put NAMESPACE KEY VALUE
 Set QUIPU_GATEWAY to the gateway's URL, and QUIPU_TOKEN to your token.`
 
 const (
-	attempts = 30
+	maxSends = 30
 	// Longer than the gateway waits for the ledger, and than the interval between a stream's keep-alives.
 	timeout = 45 * time.Second
 )
@@ -49,26 +48,29 @@ type payment struct {
 
 // put sets a key, and returns the outcome as JSON.
 func (g gateway) put(namespace, key, value string) ([]byte, error) {
+	path := "/v1/state/" + url.PathEscape(namespace) + "/" + url.PathEscape(key)
+	return g.write(http.MethodPut, path, map[string]string{"value": value})
+}
+
+// pay pays at most once for an ID, however often it is called. Take the ID from your own records, so that it is the
+// same after a crash, a refusal or an unknown outcome.
+func (g gateway) pay(p payment) ([]byte, error) {
+	return g.write(http.MethodPost, "/v1/payments", p)
+}
+
+// write makes one attempt: it sends the same request with the same key until its outcome is known. Each attempt has a
+// new key, because the gateway replays a refusal for the old one.
+func (g gateway) write(method, path string, request any) ([]byte, error) {
 	random := make([]byte, 16)
 	if _, err := rand.Read(random); err != nil {
 		return nil, err
 	}
-	path := "/v1/state/" + url.PathEscape(namespace) + "/" + url.PathEscape(key)
-	return g.write(http.MethodPut, path, map[string]string{"value": value}, hex.EncodeToString(random))
-}
-
-// pay pays at most once for an ID. Take the ID from your own records, so that it is the same after a crash.
-func (g gateway) pay(p payment) ([]byte, error) {
-	return g.write(http.MethodPost, "/v1/payments", p, p.ID)
-}
-
-// write sends the same request with the same key until its outcome is known.
-func (g gateway) write(method, path string, request any, idempotencyKey string) ([]byte, error) {
+	idempotencyKey := hex.EncodeToString(random)
 	body, err := json.Marshal(request)
 	if err != nil {
 		return nil, err
 	}
-	header := http.Header{"Content-Type": {"application/json"}, "Idempotency-Key": {strconv.Quote(idempotencyKey)}}
+	header := http.Header{"Content-Type": {"application/json"}, "Idempotency-Key": {idempotencyKey}}
 	try := func() ([]byte, error) {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		defer cancel()
@@ -79,7 +81,7 @@ func (g gateway) write(method, path string, request any, idempotencyKey string) 
 		defer response.Close()
 		return io.ReadAll(response)
 	}
-	for attempt := 0; attempt < attempts; attempt++ {
+	for sent := 0; sent < maxSends; sent++ {
 		outcome, err := try()
 		if err == nil || errors.Is(err, errRefused) {
 			return outcome, err

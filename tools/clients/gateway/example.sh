@@ -14,7 +14,11 @@ END
 
 hex() { od -An -v -tx1 | tr -d ' \n'; }
 escape() { printf %s "$1" | hex | sed 's/../%&/g'; }
-quote() { printf '"%s"' "$(printf %s "$1" | sed 's/["\\]/\\&/g')"; }
+
+# Prints its argument as a JSON string.
+quote() {
+    printf '"%b"' "$(printf %s "$1" | od -An -v -tx1 | sed -E 's/ ([01].|22|5c)/\\\\u00\1/g; s/ /\\x/g' | tr -d '\n')"
+}
 
 # send PATH OPTION...: prints the body, and then the status after a space. Gives up after 45 seconds without progress.
 # The token is not an argument of curl, where other users of the machine could see it.
@@ -23,7 +27,7 @@ send() {
         --header @- "${@:2}" "$QUIPU_GATEWAY$1" <<<"Authorization: Bearer $QUIPU_TOKEN"
 }
 
-# Takes the end of the output of `send`. Exits after a final error, and otherwise waits before the next attempt.
+# Takes the end of the output of `send`. Exits after a final error, and otherwise waits before the next request.
 pause_or_exit() {
     case ${1##* } in
     000 | 200) echo "retrying: the response is incomplete" >&2 ;;
@@ -36,31 +40,34 @@ pause_or_exit() {
     sleep 1
 }
 
-# write KEY PATH OPTION...: sends the same request with the same idempotency key until its outcome is known.
+# write PATH OPTION...: makes one attempt. It sends the same request with the same idempotency key until its outcome is
+# known. Each attempt has a new key, because the gateway replays a refusal for the old one.
 write() {
-    local response
+    local response key
+    key=$(head -c 16 /dev/urandom | hex)
     for _ in {1..30}; do
-        if response=$(send "${@:2}" --header "Idempotency-Key: $(quote "$1")") && [[ $response == *' 200' ]]; then
+        if response=$(send "$@" --header "Idempotency-Key: $key") && [[ $response == *' 200' ]]; then
             echo "${response% *}"
             return
         fi
         pause_or_exit "$response"
     done
-    echo "outcome unknown: repeat the request with the idempotency key $1" >&2
+    echo "outcome unknown: repeat the request with the idempotency key $key" >&2
     exit 1
 }
 
 put() {
-    write "$(head -c 16 /dev/urandom | hex)" "/v1/state/$(escape "$1")/$(escape "$2")" \
+    write "/v1/state/$(escape "$1")/$(escape "$2")" \
         --request PUT --header 'Content-Type: application/octet-stream' --data-raw "$3"
 }
 
-# Pays at most once for an id. Take the id from your own records, so that it is the same after a crash.
+# Pays at most once for an id, however often it is called. Take the id from your own records, so that it is the same
+# after a crash, a refusal or an unknown outcome.
 pay() {
     local body
     printf -v body '{"namespace":%s,"id":%s,"amount":%s,"asset":%s,"from":%s,"to":%s}' \
         "$(quote "$1")" "$(quote "$2")" "$(quote "$3")" "$(quote "$4")" "$(quote "$5")" "$(quote "$6")"
-    write "$2" /v1/payments --header 'Content-Type: application/json' --data-raw "$body"
+    write /v1/payments --header 'Content-Type: application/json' --data-raw "$body"
 }
 
 # Prints the id and the JSON of each applied transaction after the given event, for ever.

@@ -139,6 +139,27 @@ impl Example<'_> {
         }
     }
 
+    /// Follows `stops_at_a_refusal`, in which `invoice-2` lacked the funds.
+    fn pays_any_id_once_after_a_refusal(&self) {
+        let asset = |line: &str| self.network.ok(&format!("asset {line} --asset EUR --namespace cash"));
+        asset("issue 3000 --to client/a");
+        for id in ["invoice-2", "März \"17\" \\n %s"] {
+            for is_repeat in [false, true] {
+                let arguments = ["pay", "cash", id, "999", "EUR", "client/a", "client/b"];
+                let paid = said(&mut self.command(&self.gateway.url(), &arguments))
+                    .expect(0)
+                    .json();
+                assert_eq!(paid["already"], is_repeat);
+            }
+            let path = format!(
+                "/v1/instructions/cash/client/%{}",
+                Vec::from_iter(id.bytes().map(|byte| format!("{byte:02x}"))).join("%")
+            );
+            assert_eq!(self.gateway.get(&path).expect(200)["id"], id);
+        }
+        assert_eq!(asset("balance client/b")["available"], "2010.50");
+    }
+
     fn resumes_a_watch(&self) {
         // Longer than the default buffers of line readers.
         let body = json!({"operations": [{"op": "put", "key": "watched", "value": "v".repeat(70_000)}]});
@@ -185,6 +206,7 @@ fn check(program: &[&str]) {
     example.puts_once();
     example.pays_once();
     example.stops_at_a_refusal();
+    example.pays_any_id_once_after_a_refusal();
     example.resumes_a_watch();
 }
 
