@@ -6,10 +6,13 @@
 //! - They are replaced by another attempt only after the client has established that they have had no effect.
 //! - A refusal is durable before it is reported, because a repeat would otherwise try again and might succeed. A success
 //!   needs no second fsync, because a repeat can derive it from the signed bytes.
+//!
+//! The store is one gateway's. Several gateways agree through [markers](marker).
 
 mod group_commit;
 mod key;
 mod locks;
+pub(crate) mod marker;
 mod record;
 mod store;
 #[cfg(test)]
@@ -19,19 +22,21 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use quipu_client::linked::{Ledgers, LinkedError, Written};
-use quipu_client::{ClientError, Journal, ReadError, SendError, SignedWrite, WriteError};
+use quipu_client::{Applied, ClientError, Journal, ReadError, SendError, SignedWrite, WriteError, Writer};
 use quipu_crypto::id::NetworkId;
 use quipu_ledger::operation::Operation;
+use quipu_ledger::result::Reason;
 use quipu_node::server::{Problem, ProblemType};
 
 use self::key::Key;
 pub(crate) use self::key::{fingerprint, payment_id};
+use self::marker::{Markers, Slot};
 pub(crate) use self::record::Fingerprint;
 use self::record::{Record, State};
 use self::store::Store;
@@ -45,12 +50,6 @@ const MAX_LOCK_WAIT: Duration = Duration::from_secs(10);
 const RETRY_AFTER_MS: u64 = 1000;
 
 const REPEAT_HINT: &str = "repeat the request with the same Idempotency-Key";
-pub(crate) const KEY_REUSED: ProblemType = (
-    "idempotency_key_reused",
-    StatusCode::UNPROCESSABLE_ENTITY,
-    "The Idempotency-Key belongs to another request",
-    "repeat the first request unchanged, or use a new key for a new request",
-);
 const KEY_IN_USE: ProblemType = (
     "idempotency_key_in_use",
     StatusCode::CONFLICT,
@@ -70,6 +69,8 @@ pub(crate) type Amend = fn(Reply, &[Operation]) -> Reply;
 #[derive(Debug)]
 pub(crate) struct Deliveries {
     store: Arc<Store>,
+    /// Set before the first request, or never.
+    pub(crate) markers: Arc<OnceLock<Markers>>,
 }
 
 impl Deliveries {
@@ -77,12 +78,13 @@ impl Deliveries {
     pub(crate) fn open(dir: &Path, network: NetworkId, retention: Duration) -> Result<Self, StoreError> {
         Ok(Self {
             store: Arc::new(Store::open(&dir.join("idempotency"), network, retention)?),
+            markers: Arc::default(),
         })
     }
 
-    /// Whether the store cannot be written now.
+    /// Whether the store or the markers cannot be written now.
     pub(crate) fn is_failing(&self) -> bool {
-        self.store.is_failing()
+        self.store.is_failing() || self.markers.get().is_some_and(|it| it.require_usable().is_err())
     }
 
     /// Returns the reply to a write, and whether it is the outcome of an earlier request. `plan` is run only if
@@ -99,52 +101,87 @@ impl Deliveries {
         let Some(key) = Key::of(caller, headers)? else {
             return Ok((deliver(caller, None, amend, ledgers, plan.await?).await?.0, false));
         };
-        let store = Arc::clone(&self.store);
-        let entry = Entry {
-            store,
-            key,
-            fingerprint,
-        };
-        let lock = match self.store.locks.try_lock(key) {
+        let markers = self.markers.get();
+        let slot = markers.map(|markers| Slot::new(markers, ledgers, key, fingerprint));
+        let lock = self.store.locks.try_lock(key);
+        // A different request is refused without waiting.
+        if lock.is_err()
+            && let Some(other) = self.read(key).await?.filter(|it| it.fingerprint != fingerprint)
+        {
+            return Box::pin(refuse_reuse(slot.as_ref(), other.state.into())).await;
+        }
+        let lock = match lock {
             Ok(lock) => lock,
             Err(_) => {
-                // A different request is refused without waiting.
-                entry.read().await?;
                 let lock = tokio::time::timeout(MAX_LOCK_WAIT, self.store.locks.lock(key)).await;
                 lock.map_err(|_| retryable(KEY_IN_USE, "the first request has no outcome yet"))?
             }
         };
-        let earlier = match entry.read().await? {
-            Some(State::Answered { status, body }) => return Ok((Reply { status, body }, true)),
-            Some(State::Signed { write, is_sharded }) => {
-                let written = Box::pin(ledgers.settle(&write)).await.map_err(unknown)?;
-                let reply = written.map(|written| Reply::of(&Ok(written), &[], is_sharded));
-                match &write {
-                    SignedWrite::Transaction(signed) => reply.map(|reply| amend(reply, &signed.body().operations)),
-                    SignedWrite::Intent(_) => reply,
+        let earlier = match self.read(key).await? {
+            // If the other request has had no effect and never will, this one gets the key.
+            Some(other) if other.fingerprint != fingerprint => {
+                let outcome = Box::pin(settle(&other.state, amend, ledgers)).await;
+                if let Some(first) = outcome.unwrap_or_else(|_| Some(other.state.into())) {
+                    return Box::pin(refuse_reuse(slot.as_ref(), first)).await;
                 }
+                None
             }
+            Some(Record {
+                state: State::Answered { status, body },
+                ..
+            }) => return Ok((Reply { status, body }.with_new_key_hint(), true)),
+            Some(record) => Box::pin(settle(&record.state, amend, ledgers)).await?,
             None => None,
         };
-        let is_replay = earlier.is_some();
-        let (reply, is_final) = match earlier {
-            Some(reply) => (reply, true),
-            None => match plan.await {
+        let (reply, end) = if let Some(reply) = earlier {
+            (reply, End::Replayed)
+        } else {
+            markers.map_or(Ok(()), Markers::require_usable)?;
+            let entry = Entry {
+                store: Arc::clone(&self.store),
+                key,
+                fingerprint,
+            };
+            let write = plan.await.and_then(|write| match &slot {
+                Some(slot) => slot.mark(write),
+                None => Ok(write),
+            });
+            let (reply, end) = match write {
                 Ok(write) => deliver(caller, Some(entry), amend, ledgers, write).await?,
                 Err(problem) => unsigned(problem.into()),
-            },
-        };
-        if is_final {
-            let Reply { status, body } = reply.clone();
-            let record = Record::new(fingerprint, State::Answered { status, body });
-            if status == StatusCode::OK {
-                self.store.put_later(key, &record, lock);
-            } else {
-                self.store.put(key, &record).await.map_err(store_failure)?;
+            };
+            match &slot {
+                Some(slot) => Box::pin(slot.agree(caller, reply, end)).await?,
+                None => (reply, end),
             }
+        };
+        if end == End::Open {
+            return Ok((reply, false));
         }
-        Ok((reply, is_replay))
+        let Reply { status, body } = reply.clone();
+        let record = Record::new(fingerprint, State::Answered { status, body });
+        if status == StatusCode::OK {
+            self.store.put_later(key, &record, lock);
+        } else {
+            self.store.put(key, &record).await.map_err(store_failure)?;
+        }
+        Ok((reply.with_new_key_hint(), end == End::Replayed))
     }
+
+    async fn read(&self, key: Key) -> Result<Option<Record>, Problem> {
+        self.store.get(key).await.map_err(store_failure)
+    }
+}
+
+/// What a reply means for the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum End {
+    /// It is not the key's outcome.
+    Open,
+    /// Every repeat must get the same.
+    Final,
+    /// It is final, and the outcome of an earlier request.
+    Replayed,
 }
 
 /// A request's place in the store.
@@ -155,16 +192,45 @@ struct Entry {
     fingerprint: Fingerprint,
 }
 
-impl Entry {
-    async fn read(&self) -> Result<Option<State>, Problem> {
-        match self.store.get(self.key).await.map_err(store_failure)? {
-            Some(record) if record.fingerprint != self.fingerprint => Err(Problem::new(
-                KEY_REUSED,
-                "the key was first used with another route or body",
-            )),
-            record => Ok(record.map(|record| record.state)),
+/// What the store knows of a request's outcome.
+impl From<State> for Reply {
+    fn from(state: State) -> Self {
+        match state {
+            State::Answered { status, body } => Self { status, body },
+            State::Signed { write, .. } => Self::unsettled(&write),
         }
     }
+}
+
+/// The outcome of a stored request. `None` if its latest attempt has had no effect, and never will.
+async fn settle(state: &State, amend: Amend, ledgers: &Ledgers) -> Result<Option<Reply>, Problem> {
+    let State::Signed { write, is_sharded } = state else {
+        return Ok(Some(state.clone().into()));
+    };
+    let written = ledgers.settle(write).await.map_err(unknown)?;
+    let reply = written.map(|written| Reply::of(&Ok(written), &[], *is_sharded));
+    Ok(match write {
+        SignedWrite::Transaction(signed) => reply.map(|reply| amend(reply, &signed.body().operations)),
+        SignedWrite::Intent(_) => reply,
+    })
+}
+
+/// Answers a request whose key the store has for another, with the outcome `first`. A marker takes precedence, because
+/// that other request may have lost the key to this one at another gateway.
+async fn refuse_reuse(slot: Option<&Slot<'_>>, first: Reply) -> Result<(Reply, bool), Problem> {
+    if let Some(slot) = slot
+        && let Some((reply, end)) = slot.find().await?
+    {
+        return Ok(match end {
+            End::Open => (reply, false),
+            End::Final | End::Replayed => (reply.with_new_key_hint(), true),
+        });
+    }
+    Ok((reused(&first), false))
+}
+
+fn reused(first: &Reply) -> Reply {
+    Reply::key_reused("the key was first used with another route or body", first)
 }
 
 /// The journal of one request. It logs each attempt, and stores it if the request has a key.
@@ -195,14 +261,14 @@ impl Journal for Attempts {
     }
 }
 
-/// Signs and sends `write`. Returns the reply, and whether every repeat must get the same.
+/// Signs and sends `write`.
 async fn deliver(
     caller: &str,
     entry: Option<Entry>,
     amend: Amend,
     ledgers: &Ledgers,
     write: Write,
-) -> Result<(Reply, bool), Problem> {
+) -> Result<(Reply, End), Problem> {
     let is_sharded = write.shards.is_some();
     let attempts = Arc::new(Attempts {
         caller: caller.to_owned(),
@@ -225,7 +291,7 @@ async fn deliver(
                 .refuse_plain_values(&write.operations, ledger.timeout)
                 .await
             {
-                Ok(()) => Box::pin(writer.apply(&write.operations)).await,
+                Ok(()) => Box::pin(apply(&writer, &write.operations, write.is_marked)).await,
                 Err(error) => Err(SendError::from(error).into()),
             };
             match applied {
@@ -239,38 +305,55 @@ async fn deliver(
         attempts.latest.lock().take(),
     );
     let Err(error) = &result else {
-        return Ok((amend(reply, &write.operations), true));
+        return Ok((amend(reply, &write.operations), End::Final));
     };
     let Some(latest) = latest else {
         return Ok(unsigned(reply));
     };
     match error {
         LinkedError::Write(_, WriteError::Unrecorded(cause)) => Err(store_failure(cause)),
-        _ if reply.status >= 500 => Ok((reply, false)),
+        _ if reply.status >= 500 => Ok((reply, End::Open)),
         LinkedError::Write(_, WriteError::Failed { reason, .. }) if !reason.is_definitive() => Err(unknown(error)),
         // After a failure, the caller may try again with a new key. So the node's word is not enough.
         LinkedError::Write(_, WriteError::Failed { .. } | WriteError::RuleFailed { .. })
         | LinkedError::Aborted(..)
         | LinkedError::RuleFailed(..) => match Box::pin(ledgers.settle(&latest)).await.map_err(unknown)? {
-            Some(written) => Ok((amend(Reply::of(&Ok(written), &[], is_sharded), &write.operations), true)),
+            Some(written) => {
+                let reply = Reply::of(&Ok(written), &[], is_sharded);
+                Ok((amend(reply, &write.operations), End::Final))
+            }
             // The caller is told to repeat the request, which must then be tried again.
-            None if reply.status == StatusCode::CONFLICT => Ok((reply, false)),
-            None => Ok((reply, true)),
+            None if reply.status == StatusCode::CONFLICT => Ok((reply, End::Open)),
+            None => Ok((reply, End::Final)),
         },
         // These have no proof, but nothing is signed after a final reply.
         LinkedError::Write(
             _,
             WriteError::Rejected(_) | WriteError::Request(ReadError::Client(ClientError::Refused { .. })),
-        ) => Ok((reply, true)),
+        ) => Ok((reply, End::Final)),
         _ => Err(unknown(error)),
     }
 }
 
-/// A reply for which nothing was signed, and whether it is final. After a refusal the caller may use a new key, so a
+/// [`Writer::apply`], which does not recognise a repeated payment if the first one had another marker.
+async fn apply(writer: &Writer, operations: &[Operation], is_marked: bool) -> Result<Applied, WriteError> {
+    let result = writer.apply(operations).await;
+    if let Err(WriteError::Failed { reason, .. } | WriteError::RuleFailed { reason, .. }) = &result
+        && is_marked
+        && matches!(reason, Reason::RequirementFailed { .. })
+        && let Some((unmarked, _)) = operations.split_last_chunk::<{ marker::OPERATIONS }>()
+        && let Some(earlier) = Box::pin(writer.find_earlier(unmarked)).await?
+    {
+        return Ok(earlier);
+    }
+    result
+}
+
+/// A reply for which nothing was signed. After a refusal the caller may use a new key, so a
 /// delayed copy of the request must be refused too. An invalid request can be corrected under the same key.
-fn unsigned(reply: Reply) -> (Reply, bool) {
+fn unsigned(reply: Reply) -> (Reply, End) {
     let is_refusal = reply.status == StatusCode::UNPROCESSABLE_ENTITY;
-    (reply, is_refusal)
+    (reply, if is_refusal { End::Final } else { End::Open })
 }
 
 fn retryable(kind: ProblemType, detail: &str) -> Problem {

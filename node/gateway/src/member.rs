@@ -4,6 +4,7 @@
 //! been applied, others rely on the cache until one of them fails, and need no request apart from their submission.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use quipu_ledger::policy::Policy;
 use quipu_node::server::Problem;
 
 use crate::config::Access;
+use crate::delivery::marker::Markers;
 use crate::planner::Planner;
 use crate::reply;
 
@@ -24,6 +26,7 @@ const MAX_LAYOUTS: usize = 4096;
 pub(crate) struct Member {
     pub(crate) ledgers: Ledgers,
     pub(crate) planner: Box<dyn Planner>,
+    markers: Arc<OnceLock<Markers>>,
     layouts: Mutex<BTreeMap<Namespace, Layout>>,
 }
 
@@ -52,12 +55,18 @@ impl Layout {
 }
 
 impl Member {
-    pub(crate) fn new(planner: Box<dyn Planner>) -> Self {
+    pub(crate) fn new(planner: Box<dyn Planner>, markers: Arc<OnceLock<Markers>>) -> Self {
         Self {
             ledgers: planner.ledgers().clone(),
             planner,
+            markers,
             layouts: Mutex::default(),
         }
+    }
+
+    /// Where the gateway keeps markers, if it does.
+    pub(crate) fn markers(&self) -> Option<&Markers> {
+        self.markers.get()
     }
 
     /// The client for reads of `namespace`, if that is sharded.

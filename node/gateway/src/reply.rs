@@ -5,12 +5,14 @@ use axum::response::{IntoResponse, Response};
 use quipu_client::linked::{LinkedError, Written};
 use quipu_client::protocol::{CloseCode, Rejection, Unavailable};
 use quipu_client::rules::{RuleRefusal, RulesError};
-use quipu_client::{ClientError, ReadError, WriteError};
+use quipu_client::{ClientError, ReadError, SignedWrite, WriteError};
+use quipu_crypto::id::TransactionId;
+use quipu_ledger::operation::Version;
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Reason;
 use quipu_node::server::{Digest, Number, Problem, ProblemType, TOO_LARGE};
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
 use crate::planner::PlanError;
@@ -27,6 +29,16 @@ const TEMPORARY: [Detail; 4] = [
     Detail::IntentExpired,
 ];
 
+pub(crate) const PLAIN_VALUE: &str = "plain_value";
+/// What `first_outcome` shows of a reply. The other fields may describe namespaces that the caller has since lost.
+const OUTCOME_FIELDS: [&str; 6] = ["code", "id", "height", "position", "intent", "shard"];
+
+const KEY_REUSED: ProblemType = (
+    "idempotency_key_reused",
+    StatusCode::UNPROCESSABLE_ENTITY,
+    "The Idempotency-Key belongs to another request",
+    "`first_outcome` shows what became of the first request; repeat that unchanged, or use a new key for a new request",
+);
 const UNAVAILABLE: ProblemType = (
     "unavailable",
     StatusCode::SERVICE_UNAVAILABLE,
@@ -94,6 +106,11 @@ pub(crate) struct Refusal {
     /// The `namespace`, `name` and `message` of the rule that refused the write.
     #[schema(value_type = Option<Object>)]
     rule: Option<RuleRefusal>,
+    /// With `idempotency_key_reused`: the first request's `status`, which is `applied`, `refused` or `unknown`, and its
+    /// `code`, `id`, `height`, `position`, `intent` and `shard` if it has them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    first_outcome: Option<Map<String, Value>>,
 }
 
 /// An answer in the form in which it is stored.
@@ -127,6 +144,75 @@ impl Reply {
         Self::json(StatusCode::OK.as_u16(), &view)
     }
 
+    /// The reply to a write that a marker shows to be applied.
+    pub(crate) fn applied(id: Option<TransactionId>, version: Version, hash: Option<String>) -> Self {
+        let view = WriteResult {
+            status: "applied",
+            id: id.map(Digest::from),
+            height: Some(version.height.into()),
+            position: Some(version.position.into()),
+            hash,
+            ..WriteResult::default()
+        };
+        Self::json(StatusCode::OK.as_u16(), &view)
+    }
+
+    /// The reply to a write that may have been sent.
+    pub(crate) fn unsettled(write: &SignedWrite) -> Self {
+        let mut refusal = Refusal::from(unknown("the write has been signed"));
+        match write {
+            SignedWrite::Transaction(signed) => refusal.id = Some(signed.id().into()),
+            SignedWrite::Intent(signed) => refusal.intent = Some(signed.intent.id().into()),
+        }
+        Self::json(refusal.problem.status(), &refusal)
+    }
+
+    /// The reply to a request whose key belongs to another, which got `first`.
+    pub(crate) fn key_reused(detail: &str, first: &Self) -> Self {
+        let status = match first.status {
+            200 => "applied",
+            500.. => "unknown",
+            _ => "refused",
+        };
+        let mut outcome = first.fields();
+        outcome.retain(|name, value| OUTCOME_FIELDS.contains(&name.as_str()) && !value.is_null());
+        outcome.insert("status".to_owned(), status.into());
+        let mut refusal = Refusal::from(Problem::new(KEY_REUSED, detail));
+        refusal.first_outcome = Some(outcome);
+        Self::json(refusal.problem.status(), &refusal)
+    }
+
+    pub(crate) fn is_key_reused(&self) -> bool {
+        self.field("code") == KEY_REUSED.0
+    }
+
+    /// Makes a final refusal say that its key is used up, because removing the cause does not change the reply.
+    pub(crate) fn with_new_key_hint(self) -> Self {
+        if self.status != StatusCode::OK
+            && let Value::String(hint) = self.field("hint")
+            && !hint.contains("Idempotency-Key")
+        {
+            let hint = format!("{hint}; then use a new Idempotency-Key, because this one keeps this answer");
+            return self.with_field("hint", hint.into());
+        }
+        self
+    }
+
+    fn fields(&self) -> Map<String, Value> {
+        serde_json::from_slice(&self.body).unwrap_or_default()
+    }
+
+    /// A field of the body, or null.
+    pub(crate) fn field(&self, name: &str) -> Value {
+        self.fields().remove(name).unwrap_or_default()
+    }
+
+    pub(crate) fn with_field(self, name: &str, value: Value) -> Self {
+        let mut fields = self.fields();
+        fields.insert(name.to_owned(), value);
+        Self::json(self.status, &fields)
+    }
+
     /// Whether the write has failed only because its plan was outdated. Delivery verifies a failure before it replies.
     pub(crate) fn needs_new_plan(&self) -> bool {
         self.status == StatusCode::CONFLICT
@@ -139,8 +225,7 @@ impl Reply {
     /// Whether the key has failed to sign the transaction. A failed handshake has the same code, but its transaction is
     /// stored, and a repeat of the request sends it.
     pub(crate) fn is_unsigned(&self) -> bool {
-        serde_json::from_slice::<Value>(&self.body)
-            .is_ok_and(|problem| problem.get("detail").and_then(Value::as_str) == Some(NO_SIGNATURE))
+        self.field("detail") == NO_SIGNATURE
     }
 
     pub(crate) fn json(status: u16, view: &impl Serialize) -> Self {
@@ -175,6 +260,21 @@ impl IntoResponse for Reply {
                 .insert(header::RETRY_AFTER, (RETRY_MS / 1000).into());
         }
         response
+    }
+}
+
+impl From<Problem> for Refusal {
+    fn from(problem: Problem) -> Self {
+        Self {
+            problem,
+            id: None,
+            intent: None,
+            shard: None,
+            reason: None,
+            failed_operation: None,
+            rule: None,
+            first_outcome: None,
+        }
     }
 }
 
@@ -215,6 +315,7 @@ impl Refusal {
             reason: reason.map(Reason::code),
             failed_operation: origin.map(Number::from),
             rule: error.rule().cloned(),
+            first_outcome: None,
         }
     }
 }
@@ -272,7 +373,7 @@ pub(crate) fn problem(error: &LinkedError) -> Problem {
             RulesError::Read(cause) => read_problem(cause, text),
             RulesError::UnknownSender(_) => Rejection::UnknownMember.into(),
             RulesError::OtherShard(..) => refused("read_on_other_shard", text),
-            RulesError::PlainValue(_) => refused("plain_value", text),
+            RulesError::PlainValue(_) => refused(PLAIN_VALUE, text),
             _ => refused(Detail::UndeclaredRead.code(), text),
         },
         _ => unavailable(text),

@@ -16,6 +16,7 @@ use axum::response::Response;
 use axum::routing::{get, post, put};
 use futures_util::future::join_all;
 use quipu_crypto::id::NetworkId;
+use quipu_ledger::operation::Namespace;
 use quipu_node::config::Proxy;
 use quipu_node::config::http::Tls;
 use quipu_node::server::{HttpError, Listener, NO_ROUTE, Problem, Shutdown, WRONG_METHOD};
@@ -27,7 +28,7 @@ use tokio::time::timeout;
 
 use crate::auth::{Authenticator, Caller};
 use crate::config::{ConfigError, ConfigFile};
-use crate::delivery::Deliveries;
+use crate::delivery::{Deliveries, marker};
 use crate::metrics::{self, Metrics};
 use crate::planner::Connect;
 use crate::private::{self, PrivateValues};
@@ -186,6 +187,14 @@ impl Server {
     pub fn metrics(&self) -> impl Fn() -> Result<String, fmt::Error> + Clone + Send + Sync + use<> {
         let (metrics, gateway) = (Arc::clone(&self.metrics), self.gateway.clone());
         move || metrics.render(&gateway)
+    }
+
+    /// Also keeps idempotency keys in `namespace` of the ledger, so that several gateways apply a write only once.
+    ///
+    /// # Errors
+    /// A message for the operator, if a node shows that the namespace is unsuitable, or that another member may write it.
+    pub async fn keep_markers_in(&self, namespace: Namespace) -> Result<(), String> {
+        marker::upkeep::start(&self.gateway, namespace).await
     }
 
     /// The base URL, with the port that was bound.

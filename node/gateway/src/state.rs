@@ -96,7 +96,8 @@ impl Gateway {
         let open = || async {
             let (connect, key) = (Arc::clone(&self.settings.connect), key.to_owned());
             let opened = tokio::task::spawn_blocking(move || connect(&key)).await;
-            Ok(Arc::new(Member::new(opened.map_err(|error| error.to_string())??)))
+            let planner = opened.map_err(|error| error.to_string())??;
+            Ok(Arc::new(Member::new(planner, Arc::clone(&self.deliveries.markers))))
         };
         slot.get_or_try_init(open).await.cloned()
     }

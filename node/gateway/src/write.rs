@@ -48,6 +48,10 @@ pub(crate) struct Write {
     pub(crate) shards: Option<Shards>,
     /// See [`Planned::origins`].
     pub(crate) origins: Vec<Option<u32>>,
+    /// The salted hash of the private value that it puts.
+    pub(crate) hash: Option<String>,
+    /// Whether the operations end with those of a marker.
+    pub(crate) is_marked: bool,
 }
 
 /// An authenticated request to a write route, with its body.
@@ -216,6 +220,9 @@ async fn plan(
         }
     }
     let Planned { operations, origins } = draft.plan(options).await?;
+    if let Some(markers) = member.markers() {
+        markers.protect(&operations)?;
+    }
     scope::protect_private_records(member, &request.caller, request.received_at, &operations).await?;
     let bytes = codec::encode(&operations).len();
     if bytes > MAX_TRANSACTION_BYTES {
@@ -227,5 +234,6 @@ async fn plan(
         memo,
         shards,
         origins,
+        ..Write::default()
     })
 }

@@ -364,7 +364,11 @@ impl Writer {
     }
 
     /// Finds the transaction that stored the instructions among `operations`, if it also made all their other writes.
-    async fn find_earlier(&self, operations: &[Operation]) -> Result<Option<Applied>, ReadError> {
+    /// [`Self::apply`] does this itself. It is for a caller that adds writes of its own to each attempt.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn find_earlier(&self, operations: &[Operation]) -> Result<Option<Applied>, ReadError> {
         let (mut version, mut instructions) = (None, 0_usize);
         for sent in instructions_in(operations) {
             let Some(assets) = self.client.assets(&sent.namespace, self.timeout).await? else {
@@ -397,7 +401,10 @@ impl Writer {
     }
 
     /// Reads an executed transaction. `None` if its block has been pruned.
-    async fn transaction_at(&self, version: Version) -> Result<Option<SignedTransaction>, ReadError> {
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn transaction_at(&self, version: Version) -> Result<Option<SignedTransaction>, ReadError> {
         let block = match self.client.reader(self.timeout).block(version.height).await {
             Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => return Ok(None),
             block => block?,

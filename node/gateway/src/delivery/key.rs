@@ -1,6 +1,6 @@
 //! The `Idempotency-Key` header; see <https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>.
 //!
-//! Invariant: the hashes here never change. They are in stores and, as the ids of payments, in ledgers.
+//! Invariant: the hashes here never change. They are in stores and, as markers and the ids of payments, in ledgers.
 
 use axum::http::HeaderMap;
 use quipu_ledger::codec;
@@ -29,6 +29,12 @@ impl Key {
             "quipu gateway 1 idempotency key",
             &codec::encode(&(caller, text)),
         ))))
+    }
+
+    /// The name of this key's marker, and what the marker holds of a request. Neither reveals the key's hash.
+    pub(super) fn marker_hashes(self, fingerprint: Fingerprint) -> ([u8; 32], [u8; 32]) {
+        let name = blake3::derive_key("quipu gateway 1 marker", &self.0);
+        (name, blake3::keyed_hash(&self.0, &fingerprint).into())
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) enum State {
     },
 }
 
-fn now() -> Duration {
+pub(super) fn now() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 

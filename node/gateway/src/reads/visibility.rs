@@ -71,7 +71,9 @@ impl Visibility {
             return Ok(());
         }
         let transaction = SignedTransaction::decode(bytes.to_vec()).map_err(|_| foreign_transaction())?;
-        let names = namespaces_in(&mut operations_json(&transaction.body().operations));
+        let mut operations = operations_json(&transaction.body().operations);
+        self.remove_marker(&mut operations);
+        let names = namespaces_in(&mut operations);
         if names.is_empty() || !self.hidden_among(names).await?.is_empty() {
             return Err(foreign_transaction());
         }
@@ -88,6 +90,8 @@ impl Visibility {
 
     /// The JSON of a transaction as the caller may see it. `None` if it uses none of the caller's namespaces.
     pub(super) async fn transaction(&self, json: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+        let unmarked = self.without_marker(json)?;
+        let json = unmarked.as_deref().unwrap_or(json);
         let Some(mut transaction) = self.without_hidden(json).await? else {
             return Ok(Some(json.to_vec()));
         };
@@ -112,6 +116,33 @@ impl Visibility {
         fields.insert("nonce".to_owned(), "".into());
         fields.insert("redacted".to_owned(), true.into());
         Ok(Some(transaction.to_string().into_bytes()))
+    }
+
+    /// The JSON of a transaction without the gateway's marker. `None` if there is nothing to remove.
+    fn without_marker(&self, json: &[u8]) -> Result<Option<Vec<u8>>, Problem> {
+        if self.is_unlimited() || self.member.markers().is_none() {
+            return Ok(None);
+        }
+        let mut transaction = parse(json)?;
+        let operations = transaction.get_mut("operations");
+        let is_removed = operations.is_some_and(|operations| self.remove_marker(operations));
+        Ok(is_removed.then(|| transaction.to_string().into_bytes()))
+    }
+
+    /// Removes the operations on a marker if there are others, so that a caller's own write does not count as using
+    /// the idempotency namespace. Returns whether it did.
+    fn remove_marker(&self, operations: &mut Value) -> bool {
+        let markers = self.member.markers().filter(|_| self.shared.is_none());
+        let Some((markers, operations)) = markers.zip(operations.as_array_mut()) else {
+            return false;
+        };
+        let is_marker = |operation: &Value| {
+            let text = |name| operation.get(name).and_then(Value::as_str).unwrap_or_default();
+            markers.reserves(text("namespace"), text("key").as_bytes())
+        };
+        let is_mixed = operations.iter().any(is_marker) && !operations.iter().all(is_marker);
+        operations.retain(|operation| !is_mixed || !is_marker(operation));
+        is_mixed
     }
 
     /// `None` if there is nothing to remove.

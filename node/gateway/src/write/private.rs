@@ -5,20 +5,19 @@
 //! repeat is compared with the vault's file for that hash.
 
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
 use quipu_client::private::PrivateError;
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_node::server::{Problem, body_format};
-use serde_json::{Map, Value};
 
 use super::request::PrivatePutRequest;
 use super::{Write, WriteRequest};
 use crate::config::Access;
-use crate::delivery::{KEY_REUSED, fingerprint};
+use crate::delivery::fingerprint;
 use crate::private::PrivateRequest;
-use crate::reply::Reply;
+use crate::reply::{Reply, unavailable};
 
 impl WriteRequest {
     async fn open_private(&self) -> Result<PrivateRequest<'_>, Problem> {
@@ -53,26 +52,38 @@ impl WriteRequest {
             discard().await?;
             let put = values.prepare_put(vault, identity, key, &value, &readers);
             let put = request.call(put).await?;
-            *last_hash.lock() = Some(put.hash);
-            Ok(write(put.operations))
+            *last_hash.lock() = Some(put.hash.clone());
+            Ok(Write {
+                hash: Some(put.hash),
+                ..write(put.operations)
+            })
         };
         let public = fingerprint(self.parts.uri.path(), true, &codec::encode(&readers));
         let (reply, is_replay) = self
             .deliver(&request.member, &[].into(), public, with_hash, plan)
             .await?;
-        if reply.needs_new_plan() || reply.is_unsigned() {
+        let hash = reply.field("hash");
+        // Another gateway has put its own ciphertext, or settled the key in another way.
+        let has_lost = (is_replay || reply.is_key_reused()) && hash.as_str() != last_hash.lock().as_deref();
+        if has_lost || reply.needs_new_plan() || reply.is_unsigned() {
             discard().await?;
         }
-        if is_replay && let Some(Value::String(hash)) = fields(&reply).get("hash") {
+        if is_replay && let Some(hash) = hash.as_str() {
             let is_same = request.call(async {
                 match values.finish_put(vault, key).await {
-                    Err(PrivateError::Erased(_)) => return Ok(true),
+                    Err(PrivateError::Erased(_)) => return Ok(Some(true)),
                     checked => checked?,
                 }
-                Ok(values.open_version(vault, identity, key, hash).await? == value)
+                match values.open_version(vault, identity, key, hash).await {
+                    Err(PrivateError::NotInVault(_)) if request.member.markers().is_some() => Ok(None),
+                    first => Ok(Some(first? == value)),
+                }
             });
-            if !is_same.await? {
-                return Err(Problem::new(KEY_REUSED, "the key was first used with another value"));
+            let missing = "a put with this key was applied, but this gateway's vault lacks its file to compare the \
+                           value with; give all gateways the same vault";
+            if !is_same.await?.ok_or_else(|| unavailable(missing))? {
+                let refusal = Reply::key_reused("the key was first used with another value", &reply);
+                return Ok(refusal.into_response());
             }
         }
         self.respond(&request.member, reply, is_replay).await
@@ -109,7 +120,7 @@ impl WriteRequest {
                 deleted,
                 "private erasure"
             );
-            reply = with_field(reply, "deleted", deleted.to_string().into());
+            reply = reply.with_field("deleted", deleted.to_string().into());
         }
         self.respond(&request.member, reply, is_replay).await
     }
@@ -123,22 +134,11 @@ fn write(operations: Vec<Operation>) -> Write {
     }
 }
 
-fn fields(reply: &Reply) -> Map<String, Value> {
-    serde_json::from_slice(&reply.body).unwrap_or_default()
-}
-
 /// Adds the hash that `operations` have put to the reply.
 fn with_hash(reply: Reply, operations: &[Operation]) -> Reply {
     let hash = operations.iter().find_map(|operation| match operation {
         Operation::Put { key, value, .. } if !key.starts_with(b".") => str::from_utf8(value).ok(),
         _ => None,
     });
-    with_field(reply, "hash", hash.into())
-}
-
-fn with_field(mut reply: Reply, name: &str, value: Value) -> Reply {
-    let mut fields = fields(&reply);
-    fields.insert(name.to_owned(), value);
-    reply.body = Value::Object(fields).to_string().into();
-    reply
+    reply.with_field("hash", hash.into())
 }

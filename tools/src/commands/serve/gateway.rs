@@ -66,7 +66,7 @@ pub(crate) struct Gateway {
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = read_retention)]
     retention: Duration,
     /// Also keep idempotency keys in this namespace of the ledger, so that several gateways apply a write only once.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = |name: &str| Namespace::new(name))]
     idempotency_namespace: Option<Namespace>,
     /// The largest request body and private value, from 1024 to 4194304 bytes.
     #[arg(long, value_name = "N", default_value_t = 1 << 20)]
@@ -167,6 +167,9 @@ impl Gateway {
         });
         let result = runtime.block_on(async {
             let server = Server::start_with(settings, config, private).await?;
+            if let Some(namespace) = self.idempotency_namespace {
+                server.keep_markers_in(namespace).await.map_err(CliError::usage)?;
+            }
             let _metrics = serve_metrics(self.metrics, server.metrics())?;
             let started = Started {
                 url: server.url(),

@@ -1,5 +1,7 @@
 //! A write with an `Idempotency-Key` takes effect once. `lying_node::repeats` has the cases with dishonest nodes.
 
+mod markers;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -120,6 +122,16 @@ fn repeats_get_the_first_outcome_also_concurrently_and_after_a_kill() {
     gateway.restart();
     assert_eq!(caller.send("refused", &conditional).expect(422), refusal);
     assert_eq!(caller.send("\"k\"", &put).expect(200), first);
+    let reused = |key, request| caller.send(key, request).expect(422)["first_outcome"].clone();
+    let outcomes = [reused("k", &conditional), reused("refused", &put)];
+    assert_eq!(
+        (&outcomes[0]["status"], &outcomes[0]["id"]),
+        (&first["status"], &first["id"])
+    );
+    assert_eq!(
+        (&outcomes[1]["status"], &outcomes[1]["code"]),
+        (&json!("refused"), &refusal["code"])
+    );
     caller.send("k", &conditional).refused(422, "idempotency_key_reused");
     caller.send("\"k", &put).expect(400);
     assert_eq!((versions(&network, "a"), signatures(&gateway)), (1, 2));
@@ -132,6 +144,11 @@ fn repeats_get_the_first_outcome_also_concurrently_and_after_a_kill() {
         network.run_text("gateway token revoke other --dir gateway").expect(0);
         assert_eq!(other(namespace).send("k", &put).expect(status) == second, status == 200);
     }
+
+    let elsewhere = json!({"operations": [{"op": "delete", "namespace": "elsewhere", "key": "a"}]});
+    let elsewhere = ("/v1/apply", elsewhere);
+    let [denied, again] = [(); 2].map(|()| caller.send("denied", &elsewhere).expect(403));
+    assert!(again == denied && text(&again["hint"]).contains("new Idempotency-Key"));
 }
 
 #[test]
@@ -194,7 +211,9 @@ fn a_write_outlives_its_caller() {
     let stream = caller.begin(Some("k"), &puts(&["a"])).unwrap();
     wait_until("the put is signed", || signatures(&gateway) == 2);
     drop(stream);
-    caller.send("k", &puts(&["b"])).expect(422);
+    let reused = caller.send("k", &puts(&["b"])).expect(422);
+    assert_eq!(reused["first_outcome"]["status"], "unknown");
+    assert!(gateway.log().contains(&text(&reused["first_outcome"]["id"])));
     // The node loses the transaction, so the gateway must send it again.
     node.kill();
     let _node = daemon::start(network.dir(), "node1");
