@@ -1,4 +1,5 @@
-//! The workloads `gateway` and `gateway-lone`: a closed loop of HTTP callers that send puts through `quipu gateway`.
+//! The workloads `gateway`, `gateway-lone` and `gateway-markers`: a closed loop of HTTP callers that send puts through
+//! `quipu gateway`.
 //!
 //! The callers share one thread, to leave the cores to the servers.
 
@@ -25,7 +26,13 @@ use super::usage::cpu_seconds_of;
 pub(super) const CALLERS: u64 = 256;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) fn measure(testbed: &Testbed<'_>, callers: u64) -> anyhow::Result<Value> {
+pub(super) fn measure_markers(testbed: &Testbed<'_>) -> anyhow::Result<Value> {
+    (testbed.network).run(&["namespace", "add", "markers", "--writers", "member:client"])?;
+    measure(testbed, CALLERS, &["--idempotency-namespace", "markers"])
+}
+
+/// `options` are those of the gateway.
+pub(super) fn measure(testbed: &Testbed<'_>, callers: u64, options: &[&str]) -> anyhow::Result<Value> {
     let (address, dir) = (
         reserve_address().to_string(),
         testbed.network.dir.with_file_name("gateway"),
@@ -34,7 +41,7 @@ pub(super) fn measure(testbed: &Testbed<'_>, callers: u64) -> anyhow::Result<Val
     let mut command = testbed
         .network
         .command(&["gateway", "--output", "text", "--listen", &address]);
-    command.arg("--dir").arg(&dir);
+    command.arg("--dir").arg(&dir).args(options);
     let gateway = Process::spawn(command, &dir.with_extension("log"));
     gateway.wait_until("the gateway is ready", || http::get(&address, "/readyz").is_ok());
     let bearer = format!("Bearer {}", std::fs::read_to_string(dir.join("token"))?.trim());

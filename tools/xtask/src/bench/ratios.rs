@@ -103,6 +103,8 @@ enum Workload {
     Client,
     /// 256 callers of the gateway. Its baseline is `client`.
     Gateway,
+    /// The same with `--idempotency-namespace`. Its baseline is `gateway`.
+    GatewayMarkers,
     /// `quipu tx import` of an NDJSON file.
     Import,
     /// Shipments under the example rules. Its baseline is `no-rules`.
@@ -149,6 +151,7 @@ impl Workload {
             Self::PaymentsUpgraded => Some((Self::Payments, "level 1")),
             Self::GatewayLone => Some((Self::Lone, "client")),
             Self::Gateway => Some((Self::Client, "client")),
+            Self::GatewayMarkers => Some((Self::Gateway, "no markers")),
             Self::Rules | Self::RulesElsewhere => Some((Self::NoRules, "no rules")),
             _ => None,
         }
@@ -157,8 +160,9 @@ impl Workload {
     /// The workload's own measurement, or `None` if it is a run of `quipu bench` with [`Self::arguments`].
     fn measurement(self) -> Option<Measurement> {
         Some(match self {
-            Self::GatewayLone => |testbed| gateway::measure(testbed, 1),
-            Self::Gateway => |testbed| gateway::measure(testbed, gateway::CALLERS),
+            Self::GatewayLone => |testbed| gateway::measure(testbed, 1, &[]),
+            Self::Gateway => |testbed| gateway::measure(testbed, gateway::CALLERS, &[]),
+            Self::GatewayMarkers => gateway::measure_markers,
             Self::Import => import::measure,
             Self::MirrorSqlite => mirror::measure_sqlite,
             Self::MirrorPostgres => mirror::measure_postgres,
