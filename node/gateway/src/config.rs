@@ -4,8 +4,9 @@
 //! because an operator may have pasted a token there by mistake.
 
 mod file;
+mod oidc;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::file::{ConfigError, ConfigFile};
 pub(crate) use self::file::{FileVersion, development_token, file_version};
+pub(crate) use self::oidc::{OidcSettings, RequiredClaim};
 
 /// The entry of `namespaces` that stands for every namespace.
 pub(crate) const ALL_NAMESPACES: &str = "*";
@@ -24,8 +26,6 @@ pub(crate) const AGENT_PREFIX: &str = "agent:";
 /// Lets people and secret scanners recognise a token.
 const TOKEN_PREFIX: &str = "qgw_";
 const MAX_NAME_BYTES: usize = 64;
-const MAX_REFRESH_SECONDS: u64 = 3600;
-const MAX_LEEWAY_SECONDS: u64 = 300;
 
 /// The contents of the file.
 #[derive(Default, Deserialize)]
@@ -82,34 +82,6 @@ pub(crate) struct StaticToken {
     pub(crate) grant: Grant,
 }
 
-/// The `[oidc]` section.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct OidcSettings {
-    pub(crate) issuer: String,
-    pub(crate) audience: String,
-    /// The address of the key set. By default, the issuer's discovery document names it.
-    pub(crate) jwks_uri: Option<String>,
-    /// How often the key set is fetched, and so how long a key stays valid after the issuer has withdrawn it.
-    #[serde(default = "seconds::<300>")]
-    pub(crate) refresh_seconds: u64,
-    /// How far the clocks of the issuer and the gateway may differ.
-    #[serde(default = "seconds::<5>")]
-    pub(crate) leeway_seconds: u64,
-    #[serde(default)]
-    pub(crate) callers: Vec<OidcCaller>,
-}
-
-/// An entry of `[[oidc.callers]]`, which applies to a token that has all of `claims`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct OidcCaller {
-    #[serde(deserialize_with = "read_claims")]
-    pub(crate) claims: BTreeMap<String, String>,
-    #[serde(flatten)]
-    pub(crate) grant: Grant,
-}
-
 /// The SHA-256 of a token. Tokens are long and random, so they need neither a salt nor a slow hash.
 pub(crate) type TokenHash = [u8; 32];
 
@@ -121,15 +93,6 @@ pub(crate) fn hash_token(token: &str) -> TokenHash {
 fn read_hash<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<TokenHash, D::Error> {
     let expected = "`sha256` must be the token's SHA-256 in 64 hex digits, not the token itself";
     hex::deserialize(deserializer).map_err(|_| serde::de::Error::custom(expected))
-}
-
-fn read_claims<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, String>, D::Error> {
-    let expected = "`claims` must map names to strings; quote a name with dots, as in { 'user.verified' = 'true' }";
-    BTreeMap::deserialize(deserializer).map_err(|_| serde::de::Error::custom(expected))
-}
-
-const fn seconds<const N: u64>() -> u64 {
-    N
 }
 
 impl Config {
@@ -194,37 +157,6 @@ impl StaticToken {
         )?;
         ensure(self.sha256 != hash_token(""), "`sha256` is the hash of an empty token")?;
         self.grant.validate()
-    }
-}
-
-impl OidcSettings {
-    fn validate(&self) -> Result<(), String> {
-        secure_url("issuer", &self.issuer)?;
-        ensure(
-            !self.issuer.contains(['?', '#']),
-            "`issuer` cannot have a query or a fragment",
-        )?;
-        if let Some(url) = &self.jwks_uri {
-            secure_url("jwks_uri", url)?;
-        }
-        ensure(!self.audience.is_empty(), "`audience` cannot be empty")?;
-        ensure(
-            (1..=MAX_REFRESH_SECONDS).contains(&self.refresh_seconds),
-            format!("`refresh_seconds` must be from 1 to {MAX_REFRESH_SECONDS}"),
-        )?;
-        ensure(
-            self.leeway_seconds <= MAX_LEEWAY_SECONDS,
-            format!("`leeway_seconds` must be at most {MAX_LEEWAY_SECONDS}"),
-        )?;
-        (1..).zip(&self.callers).try_for_each(|(number, caller)| {
-            let is_selective = !caller.claims.is_empty() && !caller.claims.values().any(String::is_empty);
-            ensure(
-                is_selective,
-                "`claims` needs claims with values, such as { sub = \"billing\" }",
-            )
-            .and(caller.grant.validate())
-            .map_err(|reason| format!("entry {number} of [[oidc.callers]]: {reason}"))
-        })
     }
 }
 

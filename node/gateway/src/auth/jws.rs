@@ -5,7 +5,7 @@
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, signature};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, signature};
 use ring::signature::{self as schemes, RsaPublicKeyComponents, UnparsedPublicKey};
 
 static PROVIDER: CryptoProvider = CryptoProvider {
@@ -18,6 +18,22 @@ static PROVIDER: CryptoProvider = CryptoProvider {
 /// Must be called before a token is decoded.
 pub(super) fn install_provider() {
     let _already_installed = PROVIDER.install_default();
+}
+
+/// Whether `key` has a type and a size that can verify a signature.
+pub(super) fn is_supported(key: &DecodingKey) -> bool {
+    match (key.family(), key.kind()) {
+        (_, DecodingKeyKind::RsaModulusExponent { n, .. }) => (256..=1024).contains(&without_sign(n).len()),
+        // An uncompressed point of P-256 or P-384.
+        (AlgorithmFamily::Ec, DecodingKeyKind::SecretOrDer(point)) => matches!(point.len(), 65 | 97),
+        (AlgorithmFamily::Ed, DecodingKeyKind::SecretOrDer(point)) => point.len() == 32,
+        _ => false,
+    }
+}
+
+/// Some issuers publish an RSA modulus with a sign byte, as Java's `BigInteger` writes it.
+fn without_sign(modulus: &[u8]) -> &[u8] {
+    modulus.strip_prefix(&[0]).unwrap_or(modulus)
 }
 
 struct RingVerifier(Algorithm, DecodingKey);
@@ -41,8 +57,7 @@ impl signature::Verifier<Vec<u8>> for RingVerifier {
                     Algorithm::PS512 => &schemes::RSA_PSS_2048_8192_SHA512,
                     _ => return Err(signature::Error::new()),
                 };
-                // Some issuers publish the modulus with a sign byte, as Java's `BigInteger` writes it.
-                let (n, e) = (n.strip_prefix(&[0]).unwrap_or(n), e.as_slice());
+                let (n, e) = (without_sign(n), e.as_slice());
                 RsaPublicKeyComponents { n, e }.verify(scheme, message, signature)
             }
             DecodingKeyKind::SecretOrDer(point) => {

@@ -3,12 +3,13 @@
 //! A token with a known key never waits for the issuer. Tokens with unknown keys share the next fetch, so a new key
 //! works on its first use, and no flood of tokens causes more than one fetch in [`MIN_FETCH_INTERVAL`].
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jsonwebtoken::jwk::{Jwk, KeyOperations, PublicKeyUse};
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header};
+use jsonwebtoken::{Algorithm, DecodingKey, Header};
 use reqwest::{Client, Url, redirect};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -16,6 +17,7 @@ use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
+use super::jws;
 use crate::config::{is_loopback, secure_url};
 
 const MAX_DOCUMENT_BYTES: usize = 256 * 1024;
@@ -57,6 +59,8 @@ pub(super) struct KeySet {
     /// When the fetch began.
     pub(super) fetched_at: Instant,
     keys: Vec<IssuerKey>,
+    /// Why published keys are not in `keys`, for up to [`MAX_KEYS`] of them.
+    problems: BTreeSet<String>,
 }
 
 struct IssuerKey {
@@ -124,6 +128,44 @@ impl KeyCache {
 }
 
 impl KeySet {
+    fn new(document: KeyDocument, fetched_at: Instant) -> Self {
+        let (mut keys, mut problems) = (Vec::new(), BTreeSet::new());
+        for json in document.keys {
+            let label = label(json.get("kid").and_then(Value::as_str));
+            match IssuerKey::parse(json) {
+                Ok(key) => keys.push(key),
+                Err(reason) if problems.len() < MAX_KEYS => {
+                    problems.insert(format!("ignoring {label}: {reason}"));
+                }
+                Err(_) => {}
+            }
+        }
+        if keys.is_empty() {
+            problems.insert("the key set has no usable key, so every JWT is refused".to_owned());
+        }
+        Self {
+            fetched_at,
+            keys,
+            problems,
+        }
+    }
+
+    /// What the log must say about this set. Any caller can cause a fetch, so nothing is repeated from `previous`.
+    fn warnings(&self, previous: Option<&Self>) -> Vec<String> {
+        let is_new = |problem: &&String| previous.is_none_or(|set| !set.problems.contains(*problem));
+        let withdrawn = previous
+            .into_iter()
+            .flat_map(|set| &set.keys)
+            .filter(|old| !self.keys.iter().any(|key| key.id == old.id))
+            .map(|old| {
+                format!(
+                    "dropped {} from the key set; its tokens are refused",
+                    label(old.id.as_deref())
+                )
+            });
+        self.problems.iter().filter(is_new).cloned().chain(withdrawn).collect()
+    }
+
     /// The keys that may have signed a token. Keys and addresses in the header itself are never used.
     pub(super) fn candidates(&self, header: &Header) -> impl Iterator<Item = &DecodingKey> {
         self.keys
@@ -136,22 +178,33 @@ impl KeySet {
 }
 
 impl IssuerKey {
-    /// Returns `None` for anything but a public key for signatures.
-    fn parse(json: &Value) -> Option<Self> {
-        let jwk = Jwk::deserialize(json).ok()?;
-        let (key, common) = (DecodingKey::from_jwk(&jwk).ok()?, jwk.common);
-        let algorithm = json
-            .get("alg")
-            .and_then(Value::as_str)
-            .map(str::parse)
-            .transpose()
-            .ok()?;
-        let is_for_signatures = key.family() != AlgorithmFamily::Hmac
-            && matches!(common.public_key_use, None | Some(PublicKeyUse::Signature))
-            && common
+    /// Fails with the reason for anything but a public key that can verify signatures.
+    fn parse(mut json: Value) -> Result<Self, &'static str> {
+        const MALFORMED: &str = "it is malformed, or of an unsupported type";
+        // RFC 7515 forbids padding, but some issuers add it.
+        for name in ["n", "e", "x", "y"] {
+            if let Some(Value::String(text)) = json.get_mut(name) {
+                text.truncate(text.trim_end_matches('=').len());
+            }
+        }
+        let jwk = Jwk::deserialize(&json).map_err(|_| MALFORMED)?;
+        let (key, common) = (DecodingKey::from_jwk(&jwk).map_err(|_| MALFORMED)?, jwk.common);
+        if !matches!(common.public_key_use, None | Some(PublicKeyUse::Signature))
+            || common
                 .key_operations
-                .is_none_or(|uses| uses.contains(&KeyOperations::Verify));
-        is_for_signatures.then_some(Self {
+                .is_some_and(|uses| !uses.contains(&KeyOperations::Verify))
+        {
+            return Err("it is not for signatures");
+        }
+        if !jws::is_supported(&key) {
+            return Err("it is not RSA with 2048 to 8192 bits, P-256, P-384 or Ed25519");
+        }
+        let algorithm = match json.get("alg").and_then(Value::as_str).map(str::parse::<Algorithm>) {
+            None => None,
+            Some(Ok(algorithm)) if algorithm.family() == key.family() => Some(algorithm),
+            Some(_) => return Err("its `alg` is not a supported signature algorithm for its type"),
+        };
+        Ok(Self {
             id: common.key_id,
             algorithm,
             key,
@@ -159,12 +212,26 @@ impl IssuerKey {
     }
 }
 
+/// Names a key in the log.
+fn label(id: Option<&str>) -> String {
+    id.map_or_else(
+        || "a key without an id".to_owned(),
+        |id| format!("the key {:.100}", id.escape_default().to_string()),
+    )
+}
+
 impl KeySource {
     async fn keep_current(self, state: watch::Sender<FetchState>, mut requests: mpsc::Receiver<()>) {
         loop {
             let fetched_at = Instant::now();
-            let (keys, pause) = match self.fetch().await {
-                Ok(keys) => (Some(Arc::new(KeySet { fetched_at, keys })), self.refresh),
+            let (keys, pause) = match self.fetch(fetched_at).await {
+                Ok(keys) => {
+                    let previous = state.borrow().keys.clone();
+                    for warning in keys.warnings(previous.as_deref()) {
+                        tracing::warn!(issuer = self.issuer, "{warning}");
+                    }
+                    (Some(Arc::new(keys)), self.refresh)
+                }
                 Err(error) => {
                     tracing::warn!(issuer = self.issuer, error, "cannot fetch the issuer's keys");
                     (None, self.refresh.min(RETRY_INTERVAL))
@@ -180,17 +247,16 @@ impl KeySource {
         }
     }
 
-    async fn fetch(&self) -> Result<Vec<IssuerKey>, String> {
+    async fn fetch(&self, now: Instant) -> Result<KeySet, String> {
         let url = match &self.jwks_uri {
             Some(url) => secure_url("jwks_uri", url)?,
             None => self.discover().await?,
         };
-        let document: KeyDocument = get(&url).await?;
-        let keys = Vec::from_iter(document.keys.iter().filter_map(IssuerKey::parse));
-        if keys.len() > MAX_KEYS {
+        let set = KeySet::new(get(&url).await?, now);
+        if set.keys.len() > MAX_KEYS {
             return Err(format!("{url} has more than {MAX_KEYS} signing keys"));
         }
-        Ok(keys)
+        Ok(set)
     }
 
     async fn discover(&self) -> Result<Url, String> {
@@ -244,4 +310,60 @@ async fn download(url: &Url) -> Result<Vec<u8>, FetchError> {
         }
     }
     Ok(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+
+    fn set_of(keys: &[Value]) -> KeySet {
+        KeySet::new(KeyDocument { keys: keys.to_vec() }, Instant::now())
+    }
+
+    /// An RSA key of 2048 bits, with `field` set to `value`.
+    fn key_with(field: &str, value: &str) -> Value {
+        let mut key = json!({"kty": "RSA", "kid": "a", "n": format!("{}w", "_".repeat(341)), "e": "AQAB"});
+        key[field] = value.into();
+        key
+    }
+
+    #[test]
+    fn an_unusable_or_withdrawn_key_is_reported_once() {
+        let good = key_with("kid", "good");
+        for (field, value, reason) in [
+            ("n", "!", "it is malformed"),
+            ("n", "AQAB", "it is not RSA with 2048"),
+            ("use", "enc", "it is not for signatures"),
+            ("alg", "ES256", "its `alg`"),
+        ] {
+            let set = set_of(&[good.clone(), key_with(field, value)]);
+            let warnings = set.warnings(None);
+            assert_eq!(warnings.len(), 1, "{warnings:?}");
+            assert!(
+                warnings[0].starts_with(&format!("ignoring the key a: {reason}")),
+                "{warnings:?}"
+            );
+            assert!(set.warnings(Some(&set)).is_empty());
+        }
+        let before = set_of(&[good.clone(), key_with("kid", "old\n")]);
+        assert_eq!(
+            set_of(&[good]).warnings(Some(&before)),
+            ["dropped the key old\\n from the key set; its tokens are refused"]
+        );
+        assert!(set_of(&[]).warnings(None)[0].contains("no usable key"));
+        let flood = Vec::from_iter((0..200).map(|id| json!({"kid": id.to_string()})));
+        assert_eq!(set_of(&flood).warnings(None).len(), MAX_KEYS + 1);
+    }
+
+    proptest! {
+        #[test]
+        fn a_damaged_key_is_used_or_reported(field in "kty|kid|n|e|alg|use", value in "(?s).{0,8}={0,2}") {
+            let set = set_of(&[key_with(&field, &value)]);
+            prop_assert_eq!(set.keys.is_empty(), !set.warnings(None).is_empty());
+            prop_assert!(!set.warnings(None).concat().contains(char::is_control));
+        }
+    }
 }

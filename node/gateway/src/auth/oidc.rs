@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::key_set::{KeyCache, KeySet, KeySource};
 use super::{FORBIDDEN, Identity, Problem, ProblemType, UNAUTHORIZED, jws};
-use crate::config::{OidcSettings, TokenHash};
+use crate::config::{OidcSettings, RequiredClaim, TokenHash};
 
 /// The limit that OpenID Connect sets for the `sub` claim.
 const MAX_SUBJECT_BYTES: usize = 255;
@@ -88,6 +88,19 @@ impl OidcVerifier {
         let header = jsonwebtoken::decode_header(token).ok();
         let header = header.filter(|header| header.alg.family() != AlgorithmFamily::Hmac);
         let header = header.ok_or_else(|| refusal(&ErrorKind::InvalidToken))?;
+        // RFC 8725, section 3.11: the issuer's keys also sign JWTs that grant no access.
+        let kind = media_type(header.typ.as_deref().unwrap_or("JWT"));
+        if !self
+            .settings
+            .token_types
+            .as_slice()
+            .iter()
+            .any(|it| media_type(it) == kind)
+        {
+            return Err(unauthorized(
+                "has a `typ` that is not among the `token_types` of [oidc]",
+            ));
+        }
         // Without a key id, only the signature can show whether the key is known.
         let has_key = |keys: &KeySet| match header.kid {
             Some(_) => keys.candidates(&header).next().is_some(),
@@ -100,14 +113,30 @@ impl OidcVerifier {
             })?,
         };
         let claims = self.decode(token, &header, &keys).map_err(|error| refusal(&error))?;
+        // A logout token need not have a `typ`. This claim marks it, and every other security event token (RFC 8417).
+        if claims.get("events").is_some_and(Value::is_object) {
+            return Err(unauthorized("reports an event, such as a logout; send an access token"));
+        }
+        if let Some(name) = &self.settings.audience_claim {
+            let audiences = self.settings.audience.as_slice();
+            if !audiences.iter().any(|audience| has_claim(&claims, name, audience)) {
+                return Err(unauthorized(&format!(
+                    "does not have the audience in its `{name}` claim"
+                )));
+            }
+        }
         Ok((claims, keys))
     }
 
     fn decode(&self, token: &str, header: &Header, keys: &KeySet) -> Result<Value, ErrorKind> {
         let mut rules = Validation::new(header.alg);
-        rules.set_required_spec_claims(&["iss", "aud", "exp"]);
-        rules.set_issuer(&[&self.settings.issuer]);
-        rules.set_audience(&[&self.settings.audience]);
+        // An `aud` that is present must match even if it is not required (RFC 7519, section 4.1.3).
+        match self.settings.audience_claim {
+            Some(_) => rules.set_required_spec_claims(&["iss", "exp"]),
+            None => rules.set_required_spec_claims(&["iss", "aud", "exp"]),
+        }
+        rules.set_issuer(&Vec::from_iter(self.settings.issuers()));
+        rules.set_audience(self.settings.audience.as_slice());
         rules.validate_nbf = true;
         rules.leeway = self.settings.leeway_seconds;
         for key in keys.candidates(header) {
@@ -119,17 +148,32 @@ impl OidcVerifier {
         Err(ErrorKind::InvalidSignature)
     }
 
-    fn identity_of(&self, claims: &Value) -> Result<Identity, Problem> {
-        let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
+    /// The caller's identity: `oidc:ISSUER#SUBJECT`, or `oidc:ISSUER?CLAIM#SUBJECT` for a claim other than `sub`.
+    fn id_of(&self, claims: &Value) -> Result<String, Problem> {
+        let issuer = self.settings.issuers().find(|name| has_claim(claims, "iss", name));
+        let issuer = issuer.ok_or_else(|| refusal(&ErrorKind::InvalidIssuer))?;
+        let names = self.settings.subject_claims.as_slice();
+        let (name, subject) = names
+            .iter()
+            .find_map(|name| Some((name, find_claim(claims, name).filter(|value| !value.is_null())?)))
+            .ok_or_else(|| refusal(&ErrorKind::MissingRequiredClaim(names.join("` or `"))))?;
+        let subject = subject.as_str().unwrap_or_default();
         if !(1..=MAX_SUBJECT_BYTES).contains(&subject.len()) {
-            return Err(refusal(&ErrorKind::MissingRequiredClaim("sub".to_owned())));
+            return Err(refusal(&ErrorKind::InvalidClaimFormat(name.clone())));
         }
-        // An issuer contains no `#`, and escaping is reversible, so different callers get different ids.
-        let id = format!("oidc:{}#{subject}", self.settings.issuer)
-            .escape_default()
-            .to_string();
+        // An issuer contains neither `?` nor `#`, the claim's name contains no `#`, and escaping is reversible, so
+        // different callers get different ids.
+        let id = match name.as_str() {
+            "sub" => format!("oidc:{issuer}#{subject}"),
+            _ => format!("oidc:{issuer}?{name}#{subject}"),
+        };
+        Ok(id.escape_default().to_string())
+    }
+
+    fn identity_of(&self, claims: &Value) -> Result<Identity, Problem> {
+        let id = self.id_of(claims)?;
         let mut callers = self.settings.callers.iter();
-        match callers.find(|caller| caller.claims.iter().all(|(name, value)| has_claim(claims, name, value))) {
+        match callers.find(|caller| caller.claims.iter().all(|required| satisfies(claims, required))) {
             Some(caller) => Ok(Identity {
                 id,
                 grant: caller.grant.clone(),
@@ -142,16 +186,45 @@ impl OidcVerifier {
     }
 }
 
-/// Whether the claim `name` equals `wanted` or lists it. If no claim has that name, dots separate nested names.
-fn has_claim(claims: &Value, name: &str, wanted: &str) -> bool {
-    let nested = || name.split('.').try_fold(claims, |object, part| object.get(part));
-    match claims.get(name).or_else(nested) {
-        Some(Value::String(words)) if matches!(name, "scope" | "scp") => words.split(' ').any(|word| word == wanted),
-        Some(Value::String(value)) => value == wanted,
-        Some(Value::Array(values)) => values.iter().any(|value| value == wanted),
-        Some(Value::Bool(value)) => wanted.parse() == Ok(*value),
-        _ => false,
+/// The canonical form of a `typ`: letter case and the prefix `application/` do not count (RFC 7515, section 4.1.9).
+fn media_type(name: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    name.strip_prefix("application/").unwrap_or(&name).to_owned()
+}
+
+fn satisfies(claims: &Value, required: &RequiredClaim) -> bool {
+    match required.path.as_slice() {
+        [name] => has_claim(claims, name, &required.value),
+        path => {
+            let claim = path.iter().try_fold(claims, |object, name| object.get(name));
+            claim.is_some_and(|claim| contains(claim, &required.value))
+        }
     }
+}
+
+/// The claim `name`. If no claim has that name, dots separate nested names.
+fn find_claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {
+    let nested = || name.split('.').try_fold(claims, |object, part| object.get(part));
+    claims.get(name).or_else(nested)
+}
+
+/// Whether the claim `name` equals `wanted` or lists it.
+fn has_claim(claims: &Value, name: &str, wanted: &str) -> bool {
+    match find_claim(claims, name) {
+        Some(Value::String(words)) if matches!(name, "scope" | "scp") => words.split(' ').any(|word| word == wanted),
+        claim => claim.is_some_and(|claim| contains(claim, wanted)),
+    }
+}
+
+/// Whether `claim`, or an element of it, is `wanted` when written as text.
+fn contains(claim: &Value, wanted: &str) -> bool {
+    let values = claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice);
+    values.iter().any(|value| match value {
+        Value::String(text) => text == wanted,
+        Value::Number(number) => number.to_string() == wanted,
+        Value::Bool(flag) => wanted.parse() == Ok(*flag),
+        _ => false,
+    })
 }
 
 /// The 401 for an invalid token. The library's own messages can quote parts of the token.
@@ -162,10 +235,20 @@ fn refusal(error: &ErrorKind) -> Problem {
         ErrorKind::ImmatureSignature => "is not valid yet",
         ErrorKind::InvalidIssuer => "is from another issuer",
         ErrorKind::InvalidAudience => "is for another audience",
+        ErrorKind::MissingRequiredClaim(name) if name == "aud" => {
+            "has no valid `aud` claim; if the issuer sends none, set `audience_claim` in [oidc]"
+        }
+        ErrorKind::MissingRequiredClaim(name) if name == "sub" => {
+            "has no valid `sub` claim; if the issuer sends none, set `subject_claims` in [oidc]"
+        }
         ErrorKind::MissingRequiredClaim(name) | ErrorKind::InvalidClaimFormat(name) => {
             &format!("has no valid `{name}` claim")
         }
         _ => "is not a JWT with the algorithm RS256/384/512, PS256/384/512, ES256/384 or EdDSA",
     };
+    unauthorized(reason)
+}
+
+fn unauthorized(reason: &str) -> Problem {
     Problem::new(UNAUTHORIZED, format!("the token {reason}"))
 }

@@ -73,14 +73,24 @@ fn mistakes_are_located_and_a_pasted_token_is_not_repeated() {
         ("orders", "*", "`namespaces` must"),
         ("\"eur\"", "", "entry 1 of [[oidc.callers]]: `namespaces` must"),
         ("claims =", "claims = {} #", "`claims` needs"),
-        ("claims =", "claims = { a.b = true } #", "quote a name with dots"),
+        ("claims =", "claims = { a.b = '' } #", "`claims` needs"),
+        ("claims =", "claims = { a = 1, b = {} } #", "`claims` must map"),
+        ("claims =", "claims = { a = ['SECRET'] } #", "`claims` must map"),
+        ("claims =", "claims = { a = 1.5 } #", "`claims` must map"),
         (
             "keys/billing.key",
             &format!("qgw_{}", hash("")),
             "line 5 contains a token",
         ),
         ("payer", "", "`claims` needs"),
-        ("https://", "http://", "`issuer` must be an https://"),
+        ("https://login.example.org/realms/bank", "", "`issuer` must be a name"),
+        ("= 60", "= 60\nother_issuers = ['a?b']", "`other_issuers` must"),
+        ("= 60", "= 60\nother_issuers = 1", "`other_issuers` must"),
+        ("= 60", "= 60\naudience_claim = ''", "`audience_claim`"),
+        ("= 60", "= 60\nsubject_claims = []", "`subject_claims` must"),
+        ("= 60", "= 60\nsubject_claims = 'a#b'", "`subject_claims` cannot"),
+        ("= 60", "= 60\ntoken_types = ['SECRET', 1]", "`token_types` must"),
+        ("\"quipu-gateway\"", "[]", "`audience` must"),
         ("https://", "https://user:SECRET@", "without credentials"),
         ("uri = \"https://", "uri = \"http://localhost.", "`jwks_uri` must"),
         ("/bank", "/bank#", "fragment"),
@@ -99,6 +109,10 @@ fn mistakes_are_located_and_a_pasted_token_is_not_repeated() {
             "{expected}: {error}"
         );
     }
+    let insecure = FIXTURE.replacen("https://", "http://", 1);
+    assert!(Config::parse(&insecure).is_ok());
+    let error = Config::parse(&insecure.replace("jwks_uri", "#")).err().unwrap();
+    assert!(error.contains("`issuer` must be an https://") && error.contains("set `jwks_uri`"));
     // The line is valid TOML, so its typographic quote is not the cause.
     let mistyped = file_with(&FIXTURE.replacen("= 60", "= 'Bob’s'", 1));
     assert!(!mistyped.1.tokens().unwrap_err().to_string().contains("typographic"));

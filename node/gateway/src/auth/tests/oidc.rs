@@ -14,6 +14,7 @@ use super::*;
 
 const NOT_SIGNED: &str = "401 the token is not signed";
 const NOT_A_JWT: &str = "401 the token is not a JWT";
+const OTHER_TYPE: &str = "401 the token has a `typ`";
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 struct Issuer {
@@ -69,6 +70,10 @@ impl Issuer {
             ("role", "'realm.roles' = 'payer', verified = 'true'"),
             ("scope", "scope = 'pay'"),
             ("team", "'example.org/team' = 'ops'"),
+            (
+                "nested",
+                "access.'a.b'.roles = 'payer', level = 3, tenant = '42', active = true",
+            ),
         ] {
             text.push_str(&format!("\n[[oidc.callers]]\nclaims = {{ {claims} }}\nkey = '/{key}'"));
             text.push_str("\nnamespaces = ['usd']\naccess = 'write'");
@@ -124,6 +129,10 @@ async fn only_a_signature_by_a_signing_key_of_the_issuer_counts() {
         (json!({"jwk": {"key_ops": ["encrypt"]}}), NOT_SIGNED),
         (json!({"jwk": {"kty": "future"}}), NOT_SIGNED),
         (json!({"jwk": {"x": "AA"}}), NOT_SIGNED),
+        (json!({"header": {"typ": "jwt"}}), "200"),
+        (json!({"header": {"typ": "Application/AT+JWT"}}), "200"),
+        (json!({"header": {"typ": "logout+jwt"}}), OTHER_TYPE),
+        (json!({"header": {"typ": "dpop+jwt"}}), OTHER_TYPE),
     ];
     for alg in "RS256 RS384 RS512 PS256 PS384 PS512 ES256 ES384 EdDSA".split(' ') {
         cases.extend([
@@ -163,7 +172,26 @@ async fn claims_are_validated_and_select_the_first_matching_caller() {
         "b\\n\\u{e9} with /team",
     ]
     .map(|caller| format!("200 oidc:{url}#{caller}"));
+    let nested = |access: Value, level: Value| json!({"sub": "b", "access": access, "level": level, "tenant": 42, "active": true});
+    let payer = || json!({"a.b": {"roles": ["payer"]}});
     let cases = [
+        (nested(payer(), json!(3)), "200"),
+        (nested(payer(), json!([1, 3])), "200"),
+        (nested(payer(), json!(30)), "403"),
+        (nested(json!({"a": {"b": {"roles": ["payer"]}}}), json!(3)), "403"),
+        (
+            json!({"events": {"http://schemas.openid.net/event/backchannel-logout": {}}}),
+            "401 the token reports an event",
+        ),
+        (json!({"events": ["concert"]}), "200"),
+        (
+            json!({"sub": null, "client_id": "app", "scope": "pay"}),
+            "401 the token has no valid `sub`",
+        ),
+        (
+            json!({"aud": null, "client_id": "gateway"}),
+            "401 the token has no valid `aud`",
+        ),
         (json!({"scope": "pay", "aud": ["x", "gateway"]}), subject.as_str()),
         (json!({"exp": now - 70, "nbf": now + 200}), &subject),
         (json!({"exp": now - 301}), "401 the token has expired"),
@@ -197,12 +225,107 @@ async fn claims_are_validated_and_select_the_first_matching_caller() {
         .await;
 }
 
+/// The manual's example for `provider`, with one caller, and with the keys of `issuer` in place of the provider's.
+fn example(provider: &str, issuer: &Issuer) -> Authenticator {
+    let manual = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/gateway.md")).unwrap();
+    let (_, rest) = manual.split_once(&format!("```toml\n# {provider}")).unwrap();
+    let lines = rest.lines().skip(1).take_while(|line| *line != "```");
+    let settings = Vec::from_iter(lines.filter(|line| !line.starts_with("jwks_uri"))).join("\n");
+    let text = format!(
+        "{settings}\njwks_uri = '{}/keys'\n[[oidc.callers]]\nclaims = {{ scope = 'pay' }}\nkey = '/k'\n\
+         namespaces = ['usd']\naccess = 'write'",
+        issuer.server.endpoint
+    );
+    let file = ConfigFile::at(issuer.dir.path().join(provider));
+    fs::write(file.path(), text).unwrap();
+    Authenticator::open(file, None).unwrap()
+}
+
+#[tokio::test]
+async fn the_examples_of_the_manual_admit_the_access_tokens_of_their_providers() {
+    const COGNITO: &str = "https://cognito-idp.REGION.amazonaws.com/POOL_ID";
+    const DUENDE: &str = "https://login.example.org";
+    const AD_FS: &str = "http://adfs.example.org/adfs/services/trust";
+    const ENTRA_1: &str = "https://sts.windows.net/TENANT_ID/";
+    const ENTRA_2: &str = "https://login.microsoftonline.com/TENANT_ID/v2.0";
+    let Some(issuer) = Issuer::start() else { return };
+    let token = |typ: &str, iss: &str, aud: Option<&str>, mut claims: Value| {
+        (claims["iss"], claims["aud"], claims["scope"]) = (iss.into(), json!(aud), "pay".into());
+        json!({"header": {"typ": typ}, "claims": claims})
+    };
+    let cognito = |aud, client: Option<&str>| {
+        (
+            "Amazon Cognito",
+            token("JWT", COGNITO, aud, json!({"client_id": client})),
+        )
+    };
+    let duende = |typ, claims| ("Duende", token(typ, DUENDE, Some("quipu-gateway"), claims));
+    let ad_fs = |iss| {
+        (
+            "AD FS",
+            token(
+                "JWT",
+                iss,
+                Some("urn:quipu-gateway"),
+                json!({"sub": null, "appid": "app"}),
+            ),
+        )
+    };
+    let entra = |iss, aud| ("Microsoft Entra ID", token("JWT", iss, Some(aud), json!({})));
+    let (admitted, refused) = (
+        |id: &str, rest: &str| format!("200 oidc:{id}{rest} with"),
+        |why: &str| format!("401 the token {why}"),
+    );
+    let cases = [
+        (cognito(None, Some("CLIENT_ID")), admitted(COGNITO, "#app")),
+        (cognito(None, Some("other")), refused("does not have the audience")),
+        (cognito(Some("CLIENT_ID"), None), refused("does not have the audience")),
+        (
+            cognito(Some("other"), Some("CLIENT_ID")),
+            refused("is for another audience"),
+        ),
+        (duende("at+jwt", json!({"client_id": "web"})), admitted(DUENDE, "#app")),
+        (
+            duende("at+jwt", json!({"sub": null, "client_id": "app"})),
+            admitted(DUENDE, "?client_id#app"),
+        ),
+        (
+            duende("at+jwt", json!({"sub": "", "client_id": "app"})),
+            refused("has no valid `sub` claim"),
+        ),
+        (
+            duende("at+jwt", json!({"sub": null})),
+            refused("has no valid `sub` or `client_id`"),
+        ),
+        (duende("JWT", json!({})), OTHER_TYPE.to_owned()),
+        (ad_fs(AD_FS), admitted(AD_FS, "?appid#app")),
+        (
+            ad_fs("https://adfs.example.org/adfs"),
+            refused("is from another issuer"),
+        ),
+        (entra(ENTRA_1, "api://CLIENT_ID"), admitted(ENTRA_1, "#app")),
+        (entra(ENTRA_2, "CLIENT_ID"), admitted(ENTRA_2, "#app")),
+        (entra(ENTRA_2, "other"), refused("is for another audience")),
+        (
+            entra("https://sts.windows.net/OTHER/", "CLIENT_ID"),
+            refused("is from another issuer"),
+        ),
+    ];
+    let (keys, tokens) = issuer.sign(&cases.iter().map(|((_, token), _)| token.clone()).collect());
+    issuer.serve("/keys", &json!({"keys": keys}));
+    let mut gateways = HashMap::new();
+    for (token, ((provider, _), expected)) in tokens.iter().zip(&cases) {
+        let auth = gateways.entry(*provider).or_insert_with(|| example(provider, &issuer));
+        check_online(auth, token, expected).await;
+    }
+}
+
 #[tokio::test]
 async fn a_new_key_works_on_first_use_and_its_callers_share_one_fetch() {
     let Some(issuer) = Issuer::start() else { return };
     let (mut keys, tokens) = issuer.sign(&json!([{}, {"alg": "RS256"}, {"alg": "EdDSA", "header": {"kid": null}}]));
     let modulus = Base64UrlUnpadded::decode_vec(keys[1]["n"].as_str().unwrap()).unwrap();
-    keys[1]["n"] = Base64UrlUnpadded::encode_string(&[vec![0], modulus].concat()).into();
+    keys[1]["n"] = format!("{}=", Base64UrlUnpadded::encode_string(&[vec![0], modulus].concat())).into();
     issuer.serve("/keys", &json!({"keys": []}));
     let auth = issuer.gateway("");
     for (key, token) in keys.iter().zip(&tokens) {
