@@ -17,6 +17,9 @@ contacts: []
 clusterDomain: cluster.local
 # Use "[::]" in an IPv6 or dual-stack cluster.
 listenAddress: 0.0.0.0
+# The chart refuses an upgrade that could take the release down, and names a number. Set this to it to go ahead.
+# The number is that of the upgrade, so it confirms no later one.
+confirmRevision: 0
 
 # Set the three ids to null on a platform that assigns them.
 podSecurityContext:
@@ -33,16 +36,19 @@ podSecurityContext:
 #   resources, env, nodeSelector, tolerations, affinity, topologySpreadConstraints, priorityClassName,
 #   serviceAccountName, podLabels, podAnnotations, extraArgs, extraVolumes, extraVolumeMounts
 # Each `service` also takes annotations, loadBalancerClass, loadBalancerSourceRanges and externalTrafficPolicy.
-# Each `storage` also takes className. Kubernetes does not allow changing `storage` in an upgrade.
+# Each `storage` also takes className. To change `storage` later, see "Grow a volume" in docs/kubernetes.md.
 
 node:
   # The pods, and their nodes in the ledger, are named RELEASE-node-0 and so on. This does not change the membership.
   replicas: 1
+  # An upgrade replaces only the pods with this number or a higher one. Use it to try a change on one node first.
+  partition: 0
   # The Secret with an entry POD.key for each pod. Default: RELEASE-node-keys.
   keySecret: ""
   # For each pod in order, the HOST:PORT at which others reach it. Default: its Service's name inside the cluster.
   addresses: []
-  # More of node.toml. The chart sets listen, contacts, [operations] and, if enabled below, [http].
+  # More of node.toml, with any tables. The chart sets listen and operations.listen and, if enabled below, http.listen
+  # and the files of http.tls. It adds its own entries to contacts, http.hosts and http.tokens.
   config: ""
   # One UDP Service for each node. "{pod}" in an annotation's value stands for the pod's name.
   service:
@@ -70,6 +76,10 @@ node:
 
 gateway:
   enabled: false
+  # More than 1 needs idempotencyNamespace.
+  replicas: 1
+  # The namespace of the ledger in which the gateways keep idempotency keys. docs/gateway.md says how to create it.
+  idempotencyNamespace: ""
   # The Secret with the member keys, and the files that [reads] names. Its entries appear in /etc/quipu/keys.
   # For private values, add the identity to it, and pass --identity and --vault in extraArgs.
   keySecret: ""
@@ -124,7 +134,7 @@ relay:
   resources:
     requests: {cpu: 100m, memory: 128Mi}
 
-# Scrapes the nodes, the mirror, the witness and the relayer. It needs the Prometheus Operator.
+# Scrapes the nodes, the gateway, the mirror, the witness and the relayer. It needs the Prometheus Operator.
 serviceMonitor:
   enabled: false
   interval: 15s

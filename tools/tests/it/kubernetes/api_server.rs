@@ -1,4 +1,4 @@
-//! Fixture: a real `kube-apiserver` and its etcd on loopback, with a private kubeconfig. No controller runs.
+//! Fixture: a real `kube-apiserver` and its etcd on loopback, with a private kubeconfig. Controllers run on request.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -92,6 +92,15 @@ impl ApiServer {
         });
     }
 
+    /// Starts the StatefulSet controller, and the garbage collector that `--cascade=orphan` needs.
+    pub(super) fn start_controllers(&self) -> Process {
+        let options =
+            "--kubeconfig=kubeconfig --secure-port=0 --leader-elect=false --controllers=statefulset,garbagecollector";
+        let mut command = tool(self.dir(), "kube-controller-manager");
+        command.args(options.split(' '));
+        Process::spawn(command, &self.dir().join("controllers.log"))
+    }
+
     /// The working directory of `kubectl`.
     pub(super) fn dir(&self) -> &Path {
         self.dir.path()
@@ -101,9 +110,15 @@ impl ApiServer {
         said(tool(self.dir(), "kubectl").args(line.split(' ')))
     }
 
-    /// Runs `helm` with the chart as its last argument.
+    /// The output of a [`Self::try_helm`] that must succeed.
+    #[track_caller]
     pub(super) fn helm(&self, line: &str) -> String {
-        super::stdout(
+        self.try_helm(line).expect(0).out
+    }
+
+    /// Runs `helm` with the chart as its last argument.
+    pub(super) fn try_helm(&self, line: &str) -> CommandOutput {
+        said(
             tool(self.dir(), "helm")
                 .current_dir(chart())
                 .args(line.split(' '))

@@ -43,7 +43,14 @@ fn the_chart_passes_helm_lint_and_refuses_invalid_values() {
         ("--set=node.addresses={a.example}", "/node/addresses/0"),
         ("--set=node.addresses={a.example:7400}", "each of the 3 replicas"),
         ("--set=node.http.tlsSecret=", "/node/http/tlsSecret"),
-        ("--set=gateway.replicas=2", "'replicas'"),
+        ("--set=node.config=[timing", "not valid TOML"),
+        ("--set=node.config=http=1", "http must be a table"),
+        (
+            "--set=node.config=operations.listen=''",
+            "the chart sets operations.listen",
+        ),
+        ("--set=gateway.replicas=2", "need gateway.idempotencyNamespace"),
+        ("--set=gateway.idempotencyNamespace=A", "/gateway/idempotencyNamespace"),
         ("--set=gateway.config=", "/gateway/config"),
         ("--set=gateway.tlsSecret=", "set either"),
         ("--set=gateway.plainHttp=true", "set either"),
@@ -63,6 +70,41 @@ fn the_chart_passes_helm_lint_and_refuses_invalid_values() {
 }
 
 #[test]
+#[ignore = "full tier: needs Helm"]
+fn node_config_can_extend_the_tables_that_the_chart_sets() {
+    if !are_installed(&["helm", "openssl"]) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    write_kubeconfig(dir.path(), reserve_address());
+    let config = "[http]\nrequests_per_second = 0\nmax_connections = 10000000\n[http.tls]\n[[http.tokens]]\nname = 'more'\n\
+        [operations]\n[operations.tls]\nkey = 'own.key'";
+    let file = dir.path().join("node.toml");
+    fs::write(&file, config).unwrap();
+    let manifests = stdout(
+        tool(dir.path(), "helm")
+            .current_dir(chart())
+            .args(["template", ".", "--values=ci/all-values.yaml"])
+            .arg(format!("--set-file=node.config={}", file.display())),
+    );
+    let rendered = manifests.split_once("node.toml: |").unwrap().1;
+    let rendered: Value = toml::from_str(rendered.split_once("prepare-node.sh: |").unwrap().0).unwrap();
+    for (path, expected) in [
+        ("/http/listen", json!("0.0.0.0:7443")),
+        ("/http/requests_per_second", json!(0)),
+        ("/http/max_connections", json!(10_000_000)),
+        ("/http/tls/key", json!("/etc/quipu/tls/tls.key")),
+        ("/http/tokens/0/name", json!("tests")),
+        ("/http/tokens/1/name", json!("more")),
+        ("/operations/listen", json!("0.0.0.0:7500")),
+        ("/operations/tls/key", json!("own.key")),
+    ] {
+        assert_eq!(rendered.pointer(path), Some(&expected), "{path}");
+    }
+    assert!(manifests.contains("{path: /readyz, port: operations, scheme: HTTPS}"));
+}
+
+#[test]
 #[ignore = "full tier: needs kube-apiserver"]
 fn an_api_server_admits_the_pods_under_the_restricted_standard() {
     let Some(api) = ApiServer::start() else { return };
@@ -75,7 +117,7 @@ fn an_api_server_admits_the_pods_under_the_restricted_standard() {
     }
     // For a workload, a violation is at most a warning. Only its Pods are refused.
     let pods = api.desired_pods();
-    assert_eq!(pods.len(), 1 + 3 + 6);
+    assert_eq!(pods.len(), 1 + 4 + 6);
     let mut privileged = pods[0].clone();
     privileged["spec"]["containers"][0]["securityContext"]["allowPrivilegeEscalation"] = json!(true);
     api.create(&[privileged])
@@ -90,9 +132,15 @@ fn an_api_server_admits_the_pods_under_the_restricted_standard() {
         let covering = budgets
             .iter()
             .filter(|budget| selects(&budget["spec"]["selector"]["matchLabels"], pod));
+        let container = &pod["spec"]["containers"][0];
+        let is_one_of_several_gateways = text(&pod["metadata"]["name"]).starts_with("exposed-gateway");
         assert_eq!(
             covering.count(),
-            usize::from(pod["spec"]["containers"][0]["name"] == "node")
+            usize::from(container["name"] == "node" || is_one_of_several_gateways)
+        );
+        assert_eq!(
+            items(&container["command"]).any(|word| word == "--idempotency-namespace=requests"),
+            is_one_of_several_gateways
         );
     }
     let service = api.kubectl("get service exposed-node-1 -o json").out;
@@ -386,7 +434,7 @@ impl Release {
                 jobs.push(text(&service["metadata"]["labels"][text(&monitor["jobLabel"])]));
             }
         }
-        assert_eq!(jobs, ["quipu-mirror", "quipu", "quipu-witness"]);
+        assert_eq!(jobs, ["quipu-gateway", "quipu-mirror", "quipu", "quipu-witness"]);
     }
 
     fn replace_a_lost_volume(&mut self) {

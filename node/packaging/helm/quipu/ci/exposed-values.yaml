@@ -25,6 +25,8 @@ node:
   extraVolumeMounts: [{name: backups, mountPath: /backups}]
 gateway:
   enabled: true
+  replicas: 2
+  idempotencyNamespace: requests
   keySecret: member
   plainHttp: true
   config: |

@@ -7,7 +7,7 @@
 set -eu
 # Process 1 ignores the signals that it does not handle.
 trap 'exit 143' TERM
-address=$(sed -n "$((${POD_NAME##*-} + 1))p" /etc/quipu/config/addresses)
+address=$(sed -n "$((${POD_NAME##*-} + 1))p" /etc/quipu/addresses/addresses)
 : "${address:?this pod has none; scale with node.replicas and helm upgrade, which also creates its Service}"
 secret=/etc/quipu/keys/$POD_NAME.key
 key=/run/quipu/node.key

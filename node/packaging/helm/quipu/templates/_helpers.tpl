@@ -68,6 +68,18 @@ spec:
   {{- end }}
 {{- end }}
 
+{{/* A budget that allows evicting `maxUnavailable` pods of a component at a time. */}}
+{{- define "quipu.disruptionBudget" -}}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+{{ include "quipu.metadata" . }}
+spec:
+  maxUnavailable: {{ .maxUnavailable }}
+  selector:
+    matchLabels:
+      {{- include "quipu.selector" . | nindent 6 }}
+{{- end }}
+
 {{/* The fields that the specs of all StatefulSets share. */}}
 {{- define "quipu.statefulSet" -}}
 {{- $storage := (get .root.Values .component).storage -}}
@@ -92,12 +104,11 @@ volumeClaimTemplates:
           storage: {{ $storage.size }}
 {{- end }}
 
-{{/* A pod template without containers, which ends with the volumes. A change of the optional `config` restarts it. */}}
+{{/* A pod template without containers, which ends with the volumes. */}}
 {{- define "quipu.pod" -}}
 {{- $values := get .root.Values .component -}}
 {{- $selector := include "quipu.selector" . | fromYaml -}}
 {{- $annotations := dict "kubectl.kubernetes.io/default-container" .component -}}
-{{- with .config }}{{ $_ := set $annotations "checksum/config" (sha256sum .) }}{{ end -}}
 metadata:
   labels:
     {{- merge (dict) $selector ($values.podLabels | default dict) | toYaml | nindent 4 }}

@@ -1,28 +1,7 @@
-{{- /* Dotted keys open no table, so node.config can begin with top-level settings. */}}
-{{- define "quipu.nodeConfig" -}}
-listen = "{{ .Values.listenAddress }}:7400"
-contacts = {{ toJson .Values.contacts }}
-operations.listen = "{{ .Values.listenAddress }}:7500"
-{{- $http := .Values.node.http }}
-{{- if $http.enabled }}
-{{- $service := printf "%s-api" .Release.Name }}
-{{- $host := printf "%s.%s" $service .Release.Namespace }}
-http.listen = "{{ .Values.listenAddress }}:7443"
-http.hosts = {{ list $service $host (print $host ".svc") (print $host ".svc." .Values.clusterDomain) | concat $http.hosts | toJson }}
-http.tls = { certificate = "/etc/quipu/tls/tls.crt", key = "/etc/quipu/tls/tls.key" }
-http.tokens = [
-  {{- range $http.tokens }}
-  { name = {{ toJson .name }}, sha256 = "{{ .sha256 }}" },
-  {{- end }}
-]
-{{- end }}
-{{ .Values.node.config }}
-{{- end }}
-
 {{- $node := .Values.node }}
 {{- $replicas := int $node.replicas }}
 {{- if $replicas }}
-{{- $this := dict "root" . "component" "node" "job" "quipu" "config" (include "quipu.nodeConfig" .) }}
+{{- $this := dict "root" . "component" "node" "job" "quipu" }}
 {{- $name := include "quipu.name" $this }}
 {{- if and $node.addresses (lt (len $node.addresses) $replicas) }}
 {{- fail (printf "node.addresses needs one address for each of the %d replicas" $replicas) }}
@@ -42,27 +21,16 @@ http.tokens = [
 {{ include "quipu.headlessService" $this }}
 {{- if $node.disruptionBudget.enabled }}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-{{ include "quipu.metadata" $this }}
-spec:
-  maxUnavailable: {{ $node.disruptionBudget.maxUnavailable }}
-  selector:
-    matchLabels:
-      {{- include "quipu.selector" $this | nindent 6 }}
+{{ include "quipu.disruptionBudget" (merge (pick $node.disruptionBudget "maxUnavailable") $this) }}
 {{- end }}
 ---
 apiVersion: v1
 kind: ConfigMap
-{{ include "quipu.metadata" $this }}
+{{ include "quipu.metadata" (merge (dict "name" (print $name "-addresses")) $this) }}
 data:
-  node.toml: |
-    {{- $this.config | nindent 4 }}
   # These are not in the pod template, so that adding a node does not restart the others.
   addresses: |
     {{- $node.addresses | default $addresses | join "\n" | nindent 4 }}
-  prepare-node.sh: |
-    {{- .Files.Get "files/prepare-node.sh" | nindent 4 }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -72,10 +40,15 @@ spec:
   # A ready node has reached the leader. This gives its other peers time to reconnect before the next node stops.
   # Older controllers do not wait: https://github.com/kubernetes/kubernetes/issues/119234
   minReadySeconds: 10
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate:
+      partition: {{ int $node.partition }}
   {{- include "quipu.statefulSet" $this | nindent 2 }}
   template:
     {{- include "quipu.pod" $this | nindent 4 }}
-        - {name: config, configMap: {name: {{ $name }}}}
+        - {name: config, configMap: {name: {{ include "quipu.nodeFilesName" . }}}}
+        - {name: addresses, configMap: {name: {{ $name }}-addresses}}
         - {name: keys, {{ include "quipu.secret" ($node.keySecret | default (print $name "-keys")) }}}
         - {name: own-key, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         {{- if $node.http.enabled }}
@@ -86,6 +59,7 @@ spec:
           command: [sh, /etc/quipu/config/prepare-node.sh]
           {{- include "quipu.container" $this | nindent 10 }}
             - {name: config, mountPath: /etc/quipu/config, readOnly: true}
+            - {name: addresses, mountPath: /etc/quipu/addresses, readOnly: true}
             - {name: keys, mountPath: /etc/quipu/keys, readOnly: true}
             - {name: own-key, mountPath: /run/quipu}
       containers:
@@ -100,7 +74,8 @@ spec:
             {{- if $node.http.enabled }}
             - {name: https, containerPort: 7443}
             {{- end }}
-          {{- include "quipu.probes" (dict "port" "operations" "scheme" "HTTP" "live" "/livez" "ready" "/readyz") | nindent 10 }}
+          {{- $hasTls := hasKey (include "quipu.nodeConfig" . | fromToml).operations "tls" }}
+          {{- include "quipu.probes" (dict "port" "operations" "scheme" (ternary "HTTPS" "HTTP" $hasTls) "live" "/livez" "ready" "/readyz") | nindent 10 }}
           {{- include "quipu.container" $this | nindent 10 }}
             - {name: config, mountPath: /etc/quipu/config, readOnly: true}
             - {name: own-key, mountPath: /run/quipu, readOnly: true}
