@@ -7,6 +7,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use quipu_node::server::Problem;
 use utoipa::OpenApi;
+use utoipa::openapi::header::HeaderBuilder;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::openapi::{Content, OpenApi as Document, Ref, RefOr, Response};
 
@@ -39,6 +40,17 @@ const WRITE_ERRORS: [(&str, &str); 4] = [
         "415",
         "The Content-Type is missing or not supported, or the body has a Content-Encoding",
     ),
+];
+
+const RETRY_AFTER: &str = "Retry-After";
+const WAIT: &str = "The seconds to wait before the next attempt";
+const REPLAYED: &str = "`true` if this is the answer to an earlier request with the same Idempotency-Key";
+/// The name, status and description of each response header. Reads have only [`RETRY_AFTER`].
+const RESPONSE_HEADERS: [(&str, &str, &str); 4] = [
+    ("Idempotent-Replayed", "200", REPLAYED),
+    ("Idempotent-Replayed", "422", REPLAYED),
+    (RETRY_AFTER, "429", WAIT),
+    (RETRY_AFTER, "503", WAIT),
 ];
 
 #[derive(OpenApi)]
@@ -78,6 +90,13 @@ fn document() -> Document {
                 responses
                     .entry((*status).to_owned())
                     .or_insert_with(|| Response::new(*description).into());
+            }
+            for (name, status, description) in RESPONSE_HEADERS.into_iter().filter(|_| path.starts_with("/v1/")) {
+                if let Some(RefOr::T(response)) = responses.get_mut(status).filter(|_| is_write || name == RETRY_AFTER)
+                {
+                    let header = HeaderBuilder::new().description(Some(description)).build();
+                    response.headers.insert(name.to_owned(), RefOr::T(header));
+                }
             }
             for (status, response) in responses.range_mut("400".to_owned()..) {
                 let schema = Ref::from_schema_name(if status == "422" { "Refusal" } else { "Problem" });

@@ -9,6 +9,9 @@ const BYTES: &str = "application/octet-stream";
 /// Checks that generated clients can read every response, and that every write refuses headers that it cannot honour.
 pub(super) fn check_description(gateway: &Gateway) {
     let document = gateway.get("/openapi.json").expect(200);
+    let answers = &document["paths"]["/v1/apply"]["post"]["responses"];
+    assert!(answers["200"]["headers"]["Idempotent-Replayed"].is_object());
+    assert!(answers["503"]["headers"]["Retry-After"].is_object());
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
         let is_request = ["RequestedOperation", "TrialOperation"].contains(&name.as_str());
         assert!(is_request || !has_optional_text(schema), "{name} must use NullableText");
