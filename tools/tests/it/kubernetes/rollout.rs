@@ -118,6 +118,11 @@ fn a_change_reaches_one_node_first_from_the_released_chart_on() {
     cluster.upgrade("node.partition=0");
     cluster.settle(&["paxos"; 3]);
     api.kubectl("get pod acme-gateway-1").expect(0);
+    // Helm 3 can only roll back to a config map that the current revision has too.
+    let manifest = stdout(tool(api.dir(), "helm").args(["get", "manifest", "acme"]));
+    assert!(manifest.contains(TYPO));
+    api.try_helm(&format!("upgrade acme {THREE_NODES}"))
+        .complains(1, "the gateway would be removed");
 
     // A node that is held back returns with its own image and settings.
     cluster.upgrade(&format!("image.tag=next,node.config={TYPO}=1,node.partition=2"));

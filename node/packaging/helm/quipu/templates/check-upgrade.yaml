@@ -23,8 +23,13 @@ not given, and a template cannot tell a default from a choice, so this compares 
 {{- $losses = printf "node.replicas would fall from %d to %d, which is no majority" $nodes $replicas | append $losses }}
 {{- end }}
 
+{{- /* A component that is only switched off keeps the setting that it requires. A reset loses both. */}}
+{{- $required := dict "gateway" "config" "witness" "feeders" "mirror" "database" "relay" "keySecret" }}
 {{- range $component, $kind := dict "node" "StatefulSet" "gateway" "StatefulSet" "witness" "StatefulSet" "mirror" "Deployment" "relay" "Deployment" }}
 {{- with lookup "apps/v1" $kind $namespace (printf "%s-%s" $.Release.Name $component) }}
+{{- if and (hasKey $required $component) (not (get (get $.Values $component) (get $required $component))) }}
+{{- $losses = printf "the %s would be removed" $component | append $losses }}
+{{- end }}
 {{- $image := (first .spec.template.spec.containers).image }}
 {{- if and (eq $.Values.image.repository "quipu") (not (hasPrefix "quipu:" $image)) }}
 {{- $losses = printf "image.repository would return to its default, but the pods run %s" $image | append $losses }}

@@ -56,13 +56,21 @@ kind: ConfigMap
     helm.sh/resource-policy: keep
 data:
   {{- include "quipu.nodeFiles" . | nindent 2 }}
-{{- /* The pods of an earlier chart mount this one, which Helm would otherwise delete under them. */}}
-{{- with lookup "v1" "ConfigMap" .Release.Namespace (include "quipu.name" $this) }}
-{{- if eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name }}
+{{- /*
+Earlier versions stay in the release, because Helm 3 cannot roll back to an object that exists outside it. The one without
+a hash is from an earlier chart, and Helm would otherwise delete it under the pods that mount it.
+*/}}
+{{- $pattern := printf "^%s(-config-[0-9a-f]{10})?$" (include "quipu.name" $this) }}
+{{- $current := include "quipu.nodeFilesName" . }}
+{{- range (lookup "v1" "ConfigMap" .Release.Namespace "").items }}
+{{- $isOwn := eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name }}
+{{- if and $isOwn (regexMatch $pattern .metadata.name) (ne .metadata.name $current) }}
 ---
 apiVersion: v1
 kind: ConfigMap
-{{ include "quipu.metadata" $this }}
+{{ include "quipu.metadata" (merge (dict "name" .metadata.name) $this) }}
+  annotations:
+    helm.sh/resource-policy: keep
 data: {{ toJson .data }}
 {{- end }}
 {{- end }}
