@@ -41,7 +41,7 @@ pub(crate) async fn live() -> &'static str {
 pub(crate) async fn ready(State(gateway): State<Gateway>) -> Result<&'static str, Problem> {
     if gateway.deliveries.is_failing() {
         return Err(unavailable(
-            "the store of idempotency keys has failed; see the gateway's log",
+            "the store or the namespace of idempotency keys is unusable; see the gateway's log",
         ));
     }
     let mut last = gateway.readiness.0.lock().await;

@@ -55,7 +55,7 @@ impl Metrics {
             ),
             (
                 "store_failing",
-                "1 if the store of idempotency keys has failed",
+                "1 if the store or the namespace of idempotency keys is unusable",
                 gateway.deliveries.is_failing().into(),
             ),
             (

@@ -162,6 +162,8 @@ mod full_tier {
             wait_until(cause, || gateway.log().contains(cause));
             let response = one.try_once("later", &puts(&["c"])).unwrap();
             assert_eq!(response.expect(503)["code"], "markers_unavailable");
+            let unready = gateway.send("GET", "/readyz", &[], b"").expect(503);
+            assert!(text(&unready["detail"]).contains("namespace"));
         }
         network.ok("namespace set-writers markers --writers member:client");
         one.send("later", &puts(&["c"])).expect(200);
