@@ -178,7 +178,7 @@ async fn sweep(member: &Member, markers: &Markers) -> Result<bool, Failure> {
         return Ok(false);
     }
     // A repeat that was signed within the retention must meet the marker for as long as it can be executed.
-    let grace = Duration::from_millis(membership.parameters.max_lifetime_ms).min(markers.retention);
+    let grace = Duration::from_millis(membership.parameters.max_lifetime_ms);
     let cutoff = now().saturating_sub(grace).as_secs();
     let mut options = ReadOptions::default();
     options.limit = PAGE_MARKERS;

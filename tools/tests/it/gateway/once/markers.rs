@@ -149,9 +149,12 @@ mod full_tier {
             network.run_text(&line).expect(2).err
         };
         assert!(refusal().contains("quipu namespace add markers --writers member:client"));
+        network.ok("parameter set max_lifetime 10s");
         let [(gateway, one), (_second, two)] = start_two(&network, "--retention 2s");
+        let sent = std::time::Instant::now();
         send_to_both([&one, &two], "k", &puts(&["a"]), 200);
         wait_until("the marker is deleted", || count_markers(&network) == 0);
+        assert!(sent.elapsed().as_secs() >= 10, "a repeat could still be executed");
         two.send("k", &puts(&["b"])).expect(200);
 
         network.ok("key generate other.key");
