@@ -3,7 +3,6 @@
 mod api_server;
 mod full_tier;
 mod pod;
-mod rollout;
 
 use std::fs;
 use std::path::{Path, PathBuf};

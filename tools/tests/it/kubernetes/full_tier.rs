@@ -1,5 +1,7 @@
 //! The chart passes `helm lint`, an API server admits it, and its pods form a network.
 
+mod rollout;
+
 use std::fmt::Write as _;
 use std::fs;
 

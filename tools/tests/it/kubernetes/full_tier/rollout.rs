@@ -5,8 +5,8 @@ use std::fs;
 use quipu_testkit::{Process, wait_for};
 use serde_json::{Value, json};
 
-use super::api_server::ApiServer;
-use super::{are_installed, chart, items, stdout, tool};
+use crate::kubernetes::api_server::ApiServer;
+use crate::kubernetes::{are_installed, chart, items, stdout, tool};
 use crate::run::text;
 
 /// The commit of the released chart.
