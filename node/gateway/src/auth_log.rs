@@ -1,10 +1,9 @@
 //! The log of failed authentications. Anyone can cause them, so the rate and the length of its lines are bounded.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, to_bytes};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
@@ -44,7 +43,7 @@ struct Reason {
 }
 
 /// Middleware that logs the answers with status 401. It omits the URL, into which a caller may have put its token.
-pub(crate) async fn record(State(log): State<Arc<Mutex<AuthLog>>>, request: Request, next: Next) -> Response {
+pub(crate) async fn record(log: &Mutex<AuthLog>, request: Request, next: Next) -> Response {
     let peer = Listener::client_address(request.extensions());
     let forwarded_for = request.headers().get_all("x-forwarded-for").iter().next_back().cloned();
     let response = next.run(request).await;

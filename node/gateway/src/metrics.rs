@@ -10,6 +10,7 @@ use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use parking_lot::Mutex;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -18,6 +19,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quipu_node::server::metrics::CONTENT_TYPE;
 
+use crate::auth_log::{self, AuthLog};
 use crate::state::Gateway;
 
 /// The upper bounds of the buckets of durations, in seconds.
@@ -31,6 +33,7 @@ type Label<T> = [(&'static str, T); 1];
 pub(crate) struct Metrics {
     requests: Family<(Label<&'static str>, Label<u16>), Counter>,
     durations: Family<Label<&'static str>, Histogram>,
+    auth_log: Mutex<AuthLog>,
 }
 
 impl Metrics {
@@ -38,6 +41,7 @@ impl Metrics {
         Self {
             requests: Family::default(),
             durations: Family::new_with_constructor(|| Histogram::new(BUCKETS)),
+            auth_log: Mutex::default(),
         }
     }
 
@@ -80,13 +84,14 @@ impl Metrics {
     }
 }
 
-/// Middleware that counts and times each request.
+/// Middleware that counts and times each request, and logs failed authentications. Each layer of middleware costs every
+/// request allocations, so there is one for both.
 pub(crate) async fn record(State(metrics): State<Arc<Metrics>>, request: Request, next: Next) -> Response {
     let (kind, started) = (
         [("kind", kind_of(request.method(), request.uri().path()))],
         Instant::now(),
     );
-    let response = next.run(request).await;
+    let response = auth_log::record(&metrics.auth_log, request, next).await;
     let status = [("status", response.status().as_u16())];
     metrics.requests.get_or_create(&(kind, status)).inc();
     metrics

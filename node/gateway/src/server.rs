@@ -34,7 +34,7 @@ use crate::planner::Connect;
 use crate::private::{self, PrivateValues};
 use crate::state::{Gateway, GatewayState};
 use crate::write::routes;
-use crate::{auth_log, health, openapi, reads};
+use crate::{health, openapi, reads};
 
 /// How long a stop waits for requests in progress.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -271,7 +271,6 @@ fn router(gateway: &Gateway, metrics: Arc<Metrics>) -> Router {
             Problem::new(WRONG_METHOD, format!("this route does not support {method}"))
         })
         .fallback(async |uri: Uri| Problem::new(NO_ROUTE, format!("the gateway has no route '{}'", uri.path())))
-        .layer(from_fn_with_state(Arc::default(), auth_log::record))
         .layer(counted)
         .with_state(gateway.clone())
 }
