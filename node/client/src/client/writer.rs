@@ -401,10 +401,7 @@ impl Writer {
     }
 
     /// Reads an executed transaction. `None` if its block has been pruned.
-    ///
-    /// # Errors
-    /// [`ReadError`].
-    pub async fn transaction_at(&self, version: Version) -> Result<Option<SignedTransaction>, ReadError> {
+    async fn transaction_at(&self, version: Version) -> Result<Option<SignedTransaction>, ReadError> {
         let block = match self.client.reader(self.timeout).block(version.height).await {
             Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => return Ok(None),
             block => block?,

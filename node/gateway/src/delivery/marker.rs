@@ -5,7 +5,9 @@
 //! - A write and its marker are in one transaction. Any other final reply is put into a marker before it is reported,
 //!   because another gateway could otherwise still apply the request.
 //! - A marker decides a reply only with a state proof, if the network has those.
+//! - A marker decides a reply only if a node shows that one of the gateway's members has put it.
 
+mod author;
 pub(crate) mod upkeep;
 
 use std::time::Duration;
@@ -21,6 +23,7 @@ use quipu_ledger::state::StateKey;
 use quipu_node::server::{Problem, ProblemType};
 use serde::{Deserialize, Serialize};
 
+use self::author::{Author, OwnMembers, READ_TIMEOUT};
 use super::key::Key;
 use super::record::{Fingerprint, now};
 use super::{End, REPEAT_HINT, deliver, retryable, reused, unknown};
@@ -70,6 +73,7 @@ pub(crate) struct Markers {
     retention: Duration,
     /// Why the namespace must not be used, according to the latest check.
     fault: Mutex<Option<String>>,
+    own: Mutex<OwnMembers>,
 }
 
 impl Markers {
@@ -204,20 +208,23 @@ impl<'a> Slot<'a> {
             let text = format!("'{}' is not a marker; delete it", String::from_utf8_lossy(&self.key));
             retryable(MARKERS_UNAVAILABLE, &text)
         })?;
+        let (reader, put) = (ledger.client.reader(ledger.timeout.min(READ_TIMEOUT)), self.put(value));
+        let id = match self.markers.author(&reader, &put, version).await.map_err(unknown)? {
+            Author::Own(id) => id,
+            // The member may once have been the gateway's, so applying the request again is no safer than the marker.
+            Author::Other(member) => {
+                let marker = String::from_utf8_lossy(&self.key);
+                tracing::error!(%marker, member, "a member that is not the gateway's may have put this marker");
+                let text = format!("another member may have put the marker '{marker}'; ask the operator to check it");
+                return Err(retryable(MARKERS_UNAVAILABLE, &text));
+            }
+        };
         let first = match marker.outcome {
             Outcome::Answered { status, body } => Reply {
                 status,
                 body: body.into_bytes(),
             },
-            Outcome::Applied { hash } => {
-                let signed = ledger.writer().transaction_at(version).await.map_err(unreadable)?;
-                // With this check, the receipt of `wait=certified` is one of this request.
-                let put = self.put(value);
-                if signed.as_ref().is_some_and(|it| !it.body().operations.contains(&put)) {
-                    return Err(unreadable(ReadError::Mismatch));
-                }
-                Reply::applied(signed.map(|signed| signed.id()), version, hash)
-            }
+            Outcome::Applied { hash } => Reply::applied(id, version, hash),
         };
         Ok(Some(if marker.request == self.request {
             (first, End::Replayed)

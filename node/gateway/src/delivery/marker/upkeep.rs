@@ -39,8 +39,9 @@ pub(crate) async fn start(gateway: &Gateway, namespace: Namespace) -> Result<(),
         namespace,
         retention: gateway.settings.retention,
         fault: Mutex::new(Some("it has not been checked yet".to_owned())),
+        own: Mutex::default(),
     };
-    match check(gateway, &markers.namespace).await {
+    match check(gateway, &markers).await {
         Some(Ok(())) => *markers.fault.lock() = None,
         Some(Err(fault)) => {
             return Err(format!(
@@ -70,7 +71,7 @@ pub(crate) async fn start(gateway: &Gateway, namespace: Namespace) -> Result<(),
 async fn keep_checking(gateway: &Gateway, markers: &Markers) {
     loop {
         sleep(CHECK_PERIOD).await;
-        let Some(fault) = check(gateway, &markers.namespace).await.map(Result::err) else {
+        let Some(fault) = check(gateway, markers).await.map(Result::err) else {
             continue;
         };
         if std::mem::replace(&mut *markers.fault.lock(), fault.clone()) != fault {
@@ -83,8 +84,8 @@ async fn keep_checking(gateway: &Gateway, markers: &Markers) {
     }
 }
 
-/// Whether `namespace` is safe, or why not. `None` if the ledger does not answer.
-async fn check(gateway: &Gateway, namespace: &Namespace) -> Option<Result<(), String>> {
+/// Whether the namespace is safe, or why not. `None` if the ledger does not answer.
+async fn check(gateway: &Gateway, markers: &Markers) -> Option<Result<(), String>> {
     let verdict = async {
         for key in gateway.auth.keys() {
             let _logged_at_its_use = gateway.open_key(&key, Instant::now()).await;
@@ -95,7 +96,7 @@ async fn check(gateway: &Gateway, namespace: &Namespace) -> Option<Result<(), St
         // Any one answer suffices: a revoked member gets none.
         let mut verdicts = FuturesUnordered::new();
         for member in &members {
-            verdicts.push(inspect(member, namespace, &keys));
+            verdicts.push(inspect(member, markers, &keys));
         }
         loop {
             if let Ok(verdict) = verdicts.next().await? {
@@ -110,8 +111,8 @@ fn public_key(member: &Member) -> PublicKey {
     member.ledgers.first().signer().public()
 }
 
-async fn inspect(member: &Member, namespace: &Namespace, own: &[PublicKey]) -> Result<Result<(), String>, Failure> {
-    let client = &member.ledgers.first().client;
+async fn inspect(member: &Member, markers: &Markers, own: &[PublicKey]) -> Result<Result<(), String>, Failure> {
+    let (client, namespace) = (&member.ledgers.first().client, &markers.namespace);
     let membership = client.membership(CHECK_TIMEOUT).await?;
     let is_plain = client.policy(namespace, CHECK_TIMEOUT).await?.is_none()
         && client.rules(namespace, None, CHECK_TIMEOUT).await?.0.is_empty()
@@ -121,6 +122,7 @@ async fn inspect(member: &Member, namespace: &Namespace, own: &[PublicKey]) -> R
             "it has a policy, rules or shards; add a namespace without them".to_owned()
         ));
     }
+    markers.own.lock().add(own, &membership);
     Ok(check_writers(&membership, namespace, own))
 }
 

@@ -5,7 +5,9 @@ use std::fs;
 use quipu_testkit::files::paths;
 
 use super::*;
+use crate::provenance::prune_below;
 use crate::run::words;
+use crate::site::surroundings;
 
 const OPTION: &str = "--idempotency-namespace markers";
 
@@ -83,6 +85,54 @@ mod full_tier {
         wait_until("the receipt is served", || {
             get(format!("/v1/transactions/{id}/receipt")).status == 200
         });
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn only_the_markers_of_own_members_count_also_on_paxos_after_a_rotation_and_pruning() {
+        let network = Network::created(1);
+        network.ok_all(&[
+            "network up --engine paxos --detach",
+            "key generate other.key",
+            "key generate new.key",
+        ]);
+        network.ok("member add other other.key --role writer");
+        network.ok("namespace add markers --writers member:client");
+        let variables = surroundings(network.dir());
+        let open = |name| {
+            let mut command = network.plain(&words(&format!("gateway --retention 30d {OPTION}")));
+            command.envs(variables.clone());
+            let gateway = Gateway::spawn(command, &network.path(name));
+            let caller = Caller::of(&gateway);
+            (gateway, caller)
+        };
+        let (gateway, caller) = open("gateway");
+        caller.send("planted", &puts(&["a"])).expect(200);
+        let marker = network.ok("scan --namespace markers")["entries"][0].clone();
+        let first = caller.send("own", &puts(&["b"])).expect(200);
+        drop(gateway);
+
+        let (key, value) = (text(&marker["key"]), text(&marker["value"]));
+        network.ok("namespace set-writers markers --writers everyone");
+        network.ok(&format!("tx put {key} {value} --namespace markers --key other.key"));
+        network.ok_all(&[
+            "namespace set-writers markers --writers member:client",
+            "member rotate client new.key",
+        ]);
+        fs::rename(network.path("new.key"), network.path("client.key")).unwrap();
+        let check = |name| {
+            let (gateway, caller) = open(name);
+            let own = caller.send("own", &puts(&["b"])).expect(200);
+            assert_eq!(own["height"], first["height"]);
+            let planted = caller.try_once("planted", &puts(&["a"])).unwrap().expect(503);
+            assert!(text(&planted["detail"]).contains(&key), "{planted}");
+            wait_until("the log names the member", || gateway.log().contains("\"other\""));
+            own["id"].clone()
+        };
+        assert_eq!(check("second"), first["id"]);
+        let last = network.ok("tx put last v --wait certified");
+        prune_below(&network, text(&last["height"]).parse().unwrap());
+        assert_eq!(check("third"), Value::Null);
     }
 
     fn count_markers(network: &Network) -> usize {
