@@ -20,7 +20,7 @@ use std::path::PathBuf;
 pub use self::body::{BodyFormat, body_format, check_write_headers, read as read_body};
 pub use self::client_limits::MemoryReservation;
 pub use self::json::{Binary, Digest, Number};
-pub use self::listener::Listener;
+pub use self::listener::{Listener, Routes};
 pub use self::problem::{NO_ROUTE, NOT_FOUND, Problem, ProblemType, TOO_LARGE, WRONG_MEDIA_TYPE, WRONG_METHOD};
 pub use self::rate_limiter::RateLimiter;
 pub use self::shutdown::Shutdown;

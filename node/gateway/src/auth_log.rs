@@ -1,11 +1,11 @@
 //! The log of failed authentications. Anyone can cause them, so the rate and the length of its lines are bounded.
 
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
-use axum::http::StatusCode;
-use axum::middleware::Next;
+use axum::http::{HeaderName, HeaderValue};
 use axum::response::Response;
 use parking_lot::Mutex;
 use quipu_node::server::{Listener, RateLimiter};
@@ -42,14 +42,28 @@ struct Reason {
     detail: String,
 }
 
-/// Middleware that logs the answers with status 401. It omits the URL, into which a caller may have put its token.
-pub(crate) async fn record(log: &Mutex<AuthLog>, request: Request, next: Next) -> Response {
-    let peer = Listener::client_address(request.extensions());
-    let forwarded_for = request.headers().get_all("x-forwarded-for").iter().next_back().cloned();
-    let response = next.run(request).await;
-    if response.status() != StatusCode::UNAUTHORIZED {
-        return response;
+/// Where a request came from. It omits the URL, into which a caller may have put its token.
+pub(crate) struct Origin {
+    peer: Option<IpAddr>,
+    forwarded_for: Option<HeaderValue>,
+}
+
+impl Origin {
+    pub(crate) fn of(request: &Request) -> Self {
+        static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+        Self {
+            peer: Listener::client_address(request.extensions()),
+            forwarded_for: request.headers().get_all(&FORWARDED_FOR).iter().next_back().cloned(),
+        }
     }
+}
+
+/// Logs an answer with status 401.
+pub(crate) async fn record(
+    log: &Mutex<AuthLog>,
+    Origin { peer, forwarded_for }: Origin,
+    response: Response,
+) -> Response {
     let Some(suppressed) = log.lock().admit(Instant::now()) else {
         return response;
     };

@@ -2,13 +2,14 @@
 //!
 //! Invariant: no label has text from a request. So callers cannot add series, and the page names no caller or namespace.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
-use axum::extract::{Request, State};
+use axum::Router;
+use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
 use prometheus_client::encoding::text;
@@ -18,8 +19,9 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use quipu_node::server::metrics::CONTENT_TYPE;
+use tower::Service as _;
 
-use crate::auth_log::{self, AuthLog};
+use crate::auth_log::{self, AuthLog, Origin};
 use crate::state::Gateway;
 
 /// The upper bounds of the buckets of durations, in seconds.
@@ -84,21 +86,28 @@ impl Metrics {
     }
 }
 
-/// Middleware that counts and times each request, and logs failed authentications. Each layer of middleware costs every
-/// request allocations, so there is one for both.
-pub(crate) async fn record(State(metrics): State<Arc<Metrics>>, request: Request, next: Next) -> Response {
+/// Routes a request, counts and times it, and logs a failed authentication.
+pub(crate) async fn record(
+    metrics: Arc<Metrics>,
+    request: Request,
+    mut router: Router,
+) -> Result<Response, Infallible> {
     let (kind, started) = (
         [("kind", kind_of(request.method(), request.uri().path()))],
         Instant::now(),
     );
-    let response = auth_log::record(&metrics.auth_log, request, next).await;
+    let origin = Origin::of(&request);
+    let mut response = router.call(request).await?;
+    if response.status() == StatusCode::UNAUTHORIZED {
+        response = Box::pin(auth_log::record(&metrics.auth_log, origin, response)).await;
+    }
     let status = [("status", response.status().as_u16())];
     metrics.requests.get_or_create(&(kind, status)).inc();
     metrics
         .durations
         .get_or_create(&kind)
         .observe(started.elapsed().as_secs_f64());
-    response
+    Ok(response)
 }
 
 fn kind_of(method: &Method, path: &str) -> &'static str {

@@ -11,7 +11,7 @@ use std::{fmt, io};
 use axum::Router;
 use axum::extract::State;
 use axum::http::{Method, Uri};
-use axum::middleware::{from_fn_with_state, map_response};
+use axum::middleware::map_response;
 use axum::response::Response;
 use axum::routing::{get, post, put};
 use futures_util::future::join_all;
@@ -25,6 +25,7 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
+use tower::service_fn;
 
 use crate::auth::{Authenticator, Caller};
 use crate::config::{ConfigError, ConfigFile};
@@ -214,7 +215,9 @@ impl Server {
         tracing::info!(url = self.url(), "the gateway has started");
         notify(NotifyState::Ready);
         let gateway = self.gateway;
-        let (router, stop) = (router(&gateway, self.metrics), self.stop.subscribe());
+        let (router, stop) = (router(&gateway, Arc::clone(&self.metrics)), self.stop.subscribe());
+        // A layer of the router would box each request's services and futures several times.
+        let router = service_fn(move |request| metrics::record(Arc::clone(&self.metrics), request, router.clone()));
         let serving = (gateway.listener).serve_behind(self.proxy, self.socket, router, stop, DRAIN_TIMEOUT);
         let ((), stopped_at) = tokio::join!(serving, async {
             self.shutdown.run_until(reload_tls_on(self.hangups, &gateway)).await;
@@ -252,7 +255,6 @@ fn notify(state: NotifyState<'_>) {
 }
 
 fn router(gateway: &Gateway, metrics: Arc<Metrics>) -> Router {
-    let counted = from_fn_with_state(Arc::clone(&metrics), metrics::record);
     let scrape = move |_: Caller, State(gateway): State<Gateway>| std::future::ready(metrics.response(&gateway));
     let private = get(private::read::get)
         .put(routes::put_private)
@@ -271,6 +273,5 @@ fn router(gateway: &Gateway, metrics: Arc<Metrics>) -> Router {
             Problem::new(WRONG_METHOD, format!("this route does not support {method}"))
         })
         .fallback(async |uri: Uri| Problem::new(NO_ROUTE, format!("the gateway has no route '{}'", uri.path())))
-        .layer(counted)
         .with_state(gateway.clone())
 }

@@ -51,19 +51,20 @@ pub enum BodyFormat {
 
 /// Refuses a header that changes the meaning of a write. Ignoring it would write what the client did not ask for.
 pub fn check_write_headers(headers: &HeaderMap) -> Result<(), Problem> {
-    if let Some((name, advice)) = REFUSED_HEADERS.iter().find(|(name, _)| headers.contains_key(*name)) {
-        return Err(Problem::invalid(format!(
-            "the {name} header is not supported; {advice}"
-        )));
-    }
-    for (name, plain) in CODINGS {
+    // One pass over the request's few headers is cheaper than a lookup of each name.
+    for (header, value) in headers {
+        let is_named = |name: &str| name.eq_ignore_ascii_case(header.as_str());
+        if let Some((name, advice)) = REFUSED_HEADERS.iter().find(|(name, _)| is_named(name)) {
+            return Err(Problem::invalid(format!(
+                "the {name} header is not supported; {advice}"
+            )));
+        }
+        let Some((name, plain)) = CODINGS.iter().find(|(name, _)| is_named(name)) else {
+            continue;
+        };
         let is_plain = |coding: &[u8]| plain.iter().any(|known| coding.eq_ignore_ascii_case(known.as_bytes()));
-        let lines = headers.get_all(name).iter();
-        let codings = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
-        if !codings
-            .map(<[u8]>::trim_ascii)
-            .all(|coding| coding.is_empty() || is_plain(coding))
-        {
+        let mut codings = value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+        if !codings.all(|coding| coding.is_empty() || is_plain(coding)) {
             let detail = format!("the {name} header may only be {}", plain.join(" or "));
             return Err(Problem::new(WRONG_ENCODING, detail));
         }

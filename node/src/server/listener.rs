@@ -14,7 +14,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Extensions, Request};
-use axum::response::IntoResponse as _;
+use axum::response::{IntoResponse as _, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_io_timeout::TimeoutStream;
-use tower::ServiceExt as _;
+use tower::{Service, ServiceExt as _};
 
 use super::HttpError;
 use super::client_limits::{ClientAddr, ClientLimits, ConnectionPermit, MemoryReservation};
@@ -61,11 +61,22 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The routes, credentials and limits of a listener.
-pub(crate) struct ListenerContext {
+pub(crate) struct ListenerContext<R = Router> {
     pub(crate) credentials: Credentials,
     pub(crate) proxy: Proxy,
     pub(crate) limits: Arc<ClientLimits>,
-    pub(crate) router: Router,
+    pub(crate) router: R,
+}
+
+/// What answers requests: a [`Router`], or a service around one.
+pub trait Routes:
+    Service<Request<Body>, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync + 'static
+{
+}
+
+impl<S> Routes for S where
+    S: Service<Request<Body>, Response = Response, Error = Infallible, Future: Send> + Clone + Send + Sync + 'static
+{
 }
 
 /// The node's listener for another router: its timeouts, TLS, and quotas of connections and memory for each address.
@@ -126,7 +137,7 @@ impl Listener {
         &self,
         proxy: Proxy,
         socket: TcpListener,
-        router: Router,
+        router: impl Routes,
         stop: watch::Receiver<bool>,
         drain: Duration,
     ) {
@@ -184,7 +195,7 @@ pub(crate) async fn serve(listener: TcpListener, context: ListenerContext, stop:
 /// Like [`serve`], but shutdown waits up to `drain` for responses in progress.
 async fn serve_and_drain(
     listener: TcpListener,
-    context: ListenerContext,
+    context: ListenerContext<impl Routes>,
     mut stop: watch::Receiver<bool>,
     drain: Duration,
 ) {
@@ -262,7 +273,7 @@ async fn on_connection(
     stream: TcpStream,
     from: SocketAddr,
     permit: ConnectionPermit,
-    context: Arc<ListenerContext>,
+    context: Arc<ListenerContext<impl Routes>>,
     watcher: Watcher,
     _running: watch::Receiver<bool>,
 ) {
@@ -291,7 +302,7 @@ async fn serve_requests(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     peer: IpAddr,
     permit: ConnectionPermit,
-    context: Arc<ListenerContext>,
+    context: Arc<ListenerContext<impl Routes>>,
     watcher: Watcher,
 ) -> Result<(), ConnectionError> {
     let (permit, idle_time) = (Mutex::new(permit), context.proxy.idle_time());

@@ -61,7 +61,10 @@ impl GroupCommit {
         // Log first, because a repeat sends a stored transaction without logging it again.
         log::flush();
         let (mut batch, mut options) = (WriteBatch::default(), WriteOptions::default());
-        for put in &puts {
+        // The memtable finds the places of sorted keys faster. The sort is stable, so a key's later record still wins.
+        let mut sorted = Vec::from_iter(&puts);
+        sorted.sort_by_key(|put| put.key.0);
+        for put in sorted {
             batch.put(put.key.0, &put.value);
         }
         options.set_sync(puts.iter().any(|put| put.synced.is_some()));
