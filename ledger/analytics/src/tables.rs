@@ -19,7 +19,7 @@ mod writer;
 
 pub use self::error::TablesError;
 pub use self::range::RANGE_BLOCKS;
-pub use self::rows::write_rows;
+pub use self::rows::{level_4_row, write_rows};
 pub use self::schema::{Column, ColumnType, Table};
 pub use self::sink::{Cell, RowSink};
 pub use self::writer::{TableWriter, TablesSummary};

@@ -1,7 +1,7 @@
 //! The changes that consecutive blocks make to the tables. Building them needs no database.
 
 mod balances;
-mod json;
+pub(crate) mod json;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -12,7 +12,7 @@ use quipu_ledger::recorded::{ChainContext, RecordedBlock};
 pub(crate) use self::balances::{BalanceChanges, HOLD_KEY};
 use crate::position::Position;
 use crate::row::{Row, escaped};
-use crate::schema::{CHAIN_TABLES, Column, Dialect};
+use crate::schema::{CHAIN_TABLES, Column, Dialect, OMISSIONS};
 
 /// The most transactions in a batch, and also the most blocks.
 const MAX_TRANSACTIONS: usize = 10_000;
@@ -39,6 +39,7 @@ impl Batch {
             appended: BTreeMap::new(),
             state: BTreeMap::new(),
             balances: BalanceChanges::default(),
+            omissions: Vec::new(),
             bytes: 0,
             buffer: Row::default(),
         };
@@ -109,6 +110,8 @@ pub(crate) struct Changes {
     /// The last write of each namespace and key. Sorted, so that the database visits each page of its index once.
     pub(crate) state: BTreeMap<[Vec<u8>; 2], StateChange>,
     pub(crate) balances: BalanceChanges,
+    /// The rows of `json_omissions`.
+    pub(crate) omissions: Vec<Row>,
     bytes: usize,
     /// Rows are encoded here, so that each needs only one allocation.
     buffer: Row,
@@ -169,7 +172,12 @@ impl Changes {
     fn change_state(&mut self, cells: &NamedCells<'_>) {
         let (namespace, key) = (cells.name("namespace"), cells.bytes("plain_key"));
         let change = if let Cell::Binary(value) = cells.get("value") {
-            self.buffer.push_field(json::field(self.dialect, value).as_deref());
+            let json = json::field(self.dialect, value);
+            if let Some(Err(reason)) = json {
+                self.omissions
+                    .push(OMISSIONS.row_beside(&self.buffer, self.dialect, &[Cell::text(reason)]));
+            }
+            self.buffer.push_field(json.and_then(Result::ok).as_deref());
             StateChange::Put(self.copy_row())
         } else {
             StateChange::Delete(Row::of(&[self.ledger.as_bytes(), &namespace, key]))

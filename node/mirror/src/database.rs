@@ -1,10 +1,12 @@
-//! Creates and checks the tables, and commits batches. What differs between the databases is behind [`Connection`].
+//! Reads positions and commits batches. What differs between the databases is behind [`Connection`].
 
+mod migration;
 mod postgres;
+mod setup;
 mod sqlite;
 mod tls;
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_analytics::tables::ColumnType;
@@ -16,22 +18,24 @@ use crate::error::MirrorError;
 use crate::position::Position;
 use crate::row::Row;
 use crate::schema::{
-    BALANCES, CHAIN_TABLES, Column, Dialect, OTHER_NAMES, POSITIONS, SCHEMA_VERSION, STATE, Sql, SqlTable, all_tables,
-    names,
+    BALANCES, CHAIN_TABLES, Column, Dialect, OMISSIONS, POSITIONS, SCHEMA_VERSION, STATE, Sql, SqlTable, names,
 };
-use crate::target::{Location, Target};
+use crate::target::Target;
 
 /// How long a statement waits for a lock, such as that of another mirror or of a user's `CREATE INDEX`.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Result<T, E = MirrorError> = std::result::Result<T, E>;
 
+/// Takes a warning for the user.
+pub(crate) type Warn = Arc<dyn Fn(String) + Send + Sync>;
+
 /// What a transaction does.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
     Read,
     Write,
-    /// Creates the tables, or adds a ledger to them. Such transactions run one at a time.
+    /// Creates or migrates the tables, or adds a ledger to them. Such transactions run one at a time.
     Create,
 }
 
@@ -46,6 +50,9 @@ trait Connection: Send {
     /// Inserts rows in the fastest way.
     fn append(&self, sql: &Sql, table: &SqlTable, rows: &[&Row]) -> Result<()>;
 
+    /// Inserts rows, or updates those with the same key.
+    fn upsert(&self, sql: &Sql, table: &SqlTable, rows: &[&Row]) -> Result<()>;
+
     /// Begins a transaction. Reads need one too, because PostgreSQL's timeouts are set for each transaction.
     fn begin(&self, access: Access) -> Result<()>;
 
@@ -55,6 +62,24 @@ trait Connection: Send {
     /// Makes the database ready for the tables. It is called only once no foreign table is in the way.
     fn prepare(&self) -> Result<()>;
 
+    /// A value that changes if the tables are replaced. `None` while they are missing, or a restore is incomplete.
+    fn identity(&self) -> Result<Option<Vec<u8>>>;
+
+    /// Whether a restore may be running, although the tables have an identity.
+    fn is_restoring(&self) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// Until the transaction ends, new tables get the owner of the others, and a query fails rather than hides rows.
+    fn act_as_owner(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Gives the tables an identity and protects their rows, if necessary. `has_new_tables` holds after a migration.
+    fn complete(&self, _sql: &Sql, _has_new_tables: bool) -> Result<()> {
+        Ok(())
+    }
+
     fn select(&self, statement: &str) -> Result<Vec<Row>> {
         self.query(statement, &[], &[&Row::default()])
     }
@@ -62,18 +87,37 @@ trait Connection: Send {
 
 /// The database of a mirror.
 ///
-/// Each method connects if necessary, and then creates or checks the tables. Any error closes the connection, so a retry
-/// is just another call. The methods block, and must not be called from an async task.
+/// Each method connects if necessary, and then creates, migrates or checks the tables. Any error closes the connection, so
+/// a retry is just another call. Once it has had tables it creates no others, but is unavailable until they are restored.
+///
+/// The methods block, and must not be called from an async task.
 pub struct Database {
     target: Target,
     session: Option<Session>,
+    /// `None` until there have been tables. Then their [identity](Connection::identity), which is empty if they are lost.
+    known: Option<Vec<u8>>,
+    warn: Option<Warn>,
 }
 
 impl Database {
     /// A database that is not connected yet.
     #[must_use]
     pub const fn new(target: Target) -> Self {
-        Self { target, session: None }
+        Self {
+            target,
+            session: None,
+            known: None,
+            warn: None,
+        }
+    }
+
+    pub(crate) fn with_options(mut self, warn: Warn, expects_tables: bool) -> Self {
+        (self.warn, self.known) = (Some(warn), expects_tables.then(Vec::new));
+        self
+    }
+
+    pub(crate) fn disconnect(&mut self) {
+        self.session = None;
     }
 
     /// The positions of all ledgers of which the tables have a block.
@@ -135,12 +179,16 @@ impl Database {
     }
 
     fn transaction<T>(&mut self, access: Access, work: impl FnOnce(&Session) -> Result<T>) -> Result<T> {
-        let session = self.session.take().map_or_else(|| Session::open(&self.target), Ok)?;
-        let result = session
-            .transaction(access, work)
-            .map_err(|error| session.diagnose(error))?;
-        self.session = Some(session);
-        Ok(result)
+        let session = self.session.take().map_or_else(|| self.open(), Ok)?;
+        // The check follows the work, whose locks then keep a restore from dropping the tables.
+        let checked = |session: &Session| work(session).and_then(|result| self.require_known(session).map(|()| result));
+        match session.transaction(access, checked) {
+            Ok(result) => {
+                self.session = Some(session);
+                Ok(result)
+            }
+            Err(error) => Err(self.diagnose(session, error)),
+        }
     }
 }
 
@@ -151,81 +199,11 @@ struct Session {
 }
 
 impl Session {
-    fn open(target: &Target) -> Result<Self> {
-        let connection: Box<dyn Connection> = match &target.0 {
-            Location::Sqlite(path) => Box::new(sqlite::open(path)?),
-            Location::Postgres(server) => Box::new(postgres::Postgres::connect(server)?),
-        };
-        let session = Self {
-            connection,
-            sql: Sql::new(target.schema()),
-        };
-        let has_tables = session.transaction(Access::Read, Self::has_tables)?;
-        session.connection.prepare()?;
-        if !has_tables {
-            session.connection.begin(Access::Create)?;
-            if !session.has_tables()? {
-                session.connection.execute(&session.sql.create_all())?;
-            }
-            session.connection.execute("COMMIT")?;
-        }
-        Ok(session)
-    }
-
     /// After an error, the transaction may still be open.
     fn transaction<T>(&self, access: Access, work: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
         self.connection.begin(access)?;
         let result = work(self)?;
         self.connection.execute("COMMIT").map(|()| result)
-    }
-
-    /// Whether all tables exist, or else none. Anything between is an error.
-    fn has_tables(&self) -> Result<bool> {
-        let rows = self.connection.relations()?;
-        let relations = rows
-            .iter()
-            .map(|row| (row.fields().next().flatten(), row.fields().all(|field| field.is_some())));
-        let relations = BTreeMap::from_iter(relations);
-        let is_ours = |name: &str| relations.get(&Some(name.as_bytes())).copied();
-        let tables = || all_tables().map(|table| table.name);
-        if is_ours(POSITIONS.name) == Some(true) {
-            // A later version may have other tables.
-            self.check_version()?;
-        }
-        let exists = tables().any(|name| is_ours(name) == Some(true));
-        let mut needed = tables().chain(OTHER_NAMES.into_iter().filter(|_| !exists));
-        if let Some(name) = needed.find(|name| is_ours(name) == Some(false)) {
-            return Err(MirrorError::ForeignTable(name.to_owned()));
-        }
-        match tables().find(|name| is_ours(name).is_none()) {
-            Some(name) if exists => Err(MirrorError::Damaged(format!("table `{name}` is missing"))),
-            _ => Ok(exists),
-        }
-    }
-
-    /// Replaces a statement's error with its cause, if a table has been dropped or replaced since the session began.
-    fn diagnose(&self, error: MirrorError) -> MirrorError {
-        let MirrorError::Refused(_) = error else { return error };
-        // This fails if no transaction is open.
-        drop(self.connection.execute("ROLLBACK"));
-        match self.transaction(Access::Read, Self::has_tables) {
-            Ok(false) => MirrorError::Damaged("they have been dropped".to_owned()),
-            Ok(true) | Err(MirrorError::Refused(_) | MirrorError::Unavailable(_)) => error,
-            Err(cause) => cause,
-        }
-    }
-
-    fn check_version(&self) -> Result<()> {
-        let statement = format!("SELECT max(schema_version) FROM {}quipu_mirror", self.sql.prefix);
-        let number = |row: &Row| {
-            i64::from_be_bytes(row.fields().next()??.try_into().ok()?)
-                .try_into()
-                .ok()
-        };
-        match self.connection.select(&statement)?.first().and_then(number) {
-            Some(version) if version > SCHEMA_VERSION => Err(MirrorError::NewerSchema(version)),
-            _ => Ok(()),
-        }
     }
 
     /// Fails if a position was renamed or deleted, or has outlived its rows. One statement sees both tables at one moment.
@@ -242,7 +220,11 @@ impl Session {
     }
 
     fn positions(&self) -> Result<Vec<Position>> {
-        self.check_version()?;
+        if self.version()?.is_some_and(|version| version < SCHEMA_VERSION) {
+            return Err(MirrorError::Unavailable(
+                "its tables have gone back to an earlier schema version".to_owned(),
+            ));
+        }
         self.check_last_blocks()?;
         let (prefix, columns) = (&self.sql.prefix, names(&POSITIONS.columns));
         let rows = self
@@ -290,6 +272,10 @@ impl Session {
                 .append(&self.sql, table, &rows)
                 .map_err(|error| error.in_table(table.name))?;
         }
+        let omitted = self
+            .connection
+            .append(&self.sql, &OMISSIONS, &Vec::from_iter(&changes.omissions));
+        omitted.map_err(|error| error.in_table(OMISSIONS.name))?;
         self.write_state(changes).map_err(|error| error.in_table(STATE.name))?;
         self.write_balances(&changes.balances)
             .map_err(|error| error.in_table(BALANCES.name))
@@ -306,7 +292,7 @@ impl Session {
         // Deletes come first, so that a value can pass to another key under a user's unique index.
         let delete = format!("DELETE {}", self.sql.matching(STATE.name, &STATE.key));
         self.connection.query(&delete, &STATE.key, &deleted)?;
-        self.upsert(&STATE, &put)
+        self.connection.upsert(&self.sql, &STATE, &put)
     }
 
     /// `holds` has the batch's own rows by now.
@@ -330,12 +316,6 @@ impl Session {
             .clone()
             .into_rows(self.sql.dialect, &stored)
             .ok_or_else(damaged)?;
-        self.upsert(&BALANCES, &Vec::from_iter(&rows))
-    }
-
-    fn upsert(&self, table: &SqlTable, rows: &[&Row]) -> Result<()> {
-        self.connection
-            .query(&self.sql.upsert(table), &table.columns, rows)
-            .map(drop)
+        self.connection.upsert(&self.sql, &BALANCES, &Vec::from_iter(&rows))
     }
 }

@@ -14,14 +14,14 @@ pub enum MirrorError {
     /// The URL or an option is invalid.
     #[error("{0}")]
     Usage(String),
-    /// The database is down, stalled or locked. This is the only error after which a retry can succeed.
+    /// The database is down, stalled, full, locked or being restored. This is the only error after which a retry can succeed.
     #[error("the database is unavailable: {0}")]
     Unavailable(String),
     /// The database cannot be opened, or refuses a statement.
     #[error("{0}")]
     Refused(String),
     /// A table, view or index that the mirror did not create has a name that the mirror needs.
-    #[error("the database has `{0}`, which the mirror did not create; use another schema or file")]
+    #[error("the database has `{0}`, which the mirror did not create; rename it, or use another schema or file")]
     ForeignTable(String),
     /// Something other than the mirror has changed the mirror's tables.
     #[error("the mirror's tables are damaged: {0}; restore the database, or use a new schema or file")]

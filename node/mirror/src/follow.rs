@@ -10,7 +10,7 @@ mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -26,6 +26,7 @@ use tokio::time::timeout;
 
 pub use self::error::FollowError;
 pub use self::status::LedgerStatus;
+use crate::database::Warn;
 use crate::{Database, Target};
 
 /// How soon a shard that a follower has found gets a follower of its own.
@@ -47,13 +48,14 @@ pub struct MirrorOptions {
     pub contacts: Vec<SeedNode>,
     /// The archives for blocks that no node has.
     pub archives: Vec<Archive>,
+    /// Whether to wait for a restore if the database has no tables, instead of creating them.
+    pub wait_for_tables: bool,
 }
 
 /// Copies the verified blocks of a ledger and of its fellow shards into a database.
 pub struct Mirror {
-    target: Target,
     options: MirrorOptions,
-    warn: Box<dyn Fn(String) + Send + Sync>,
+    warn: Warn,
     /// The queue of the database's thread. Each follower has at most one job in it.
     jobs: mpsc::Sender<DatabaseJob>,
     statuses: Mutex<BTreeMap<NetworkId, LedgerStatus>>,
@@ -71,13 +73,13 @@ impl Mirror {
         options: MirrorOptions,
         warn: impl Fn(String) + Send + Sync + 'static,
     ) -> io::Result<Self> {
-        let ((jobs, queue), mut database) = (mpsc::channel::<DatabaseJob>(), Database::new(target.clone()));
+        let ((jobs, queue), warn): (_, Warn) = (mpsc::channel::<DatabaseJob>(), Arc::new(warn));
+        let mut database = Database::new(target).with_options(Arc::clone(&warn), options.wait_for_tables);
         let thread = std::thread::Builder::new().name("database".to_owned());
         thread.spawn(move || queue.into_iter().for_each(|job| job(&mut database)))?;
         Ok(Self {
-            target,
             options,
-            warn: Box::new(warn),
+            warn,
             jobs,
             statuses: Mutex::default(),
             rings: Mutex::default(),
@@ -126,8 +128,7 @@ impl Mirror {
 
     /// Closes the connection to the database. SQLite then moves its write-ahead log into the file.
     pub async fn close(&self) {
-        let closed = Database::new(self.target.clone());
-        let _stalled = timeout(CLOSE_TIMEOUT, self.in_database(|database| *database = closed)).await;
+        let _stalled = timeout(CLOSE_TIMEOUT, self.in_database(Database::disconnect)).await;
     }
 
     /// Queues `job` at once, and returns its future result.

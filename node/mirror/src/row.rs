@@ -60,6 +60,11 @@ impl Row {
         })
     }
 
+    /// The first field, unless it is NULL.
+    pub(crate) fn first(&self) -> Option<&[u8]> {
+        self.fields().next()?
+    }
+
     pub(crate) fn push_field(&mut self, field: Option<&[u8]>) {
         self.0.put_i32(field.map_or(-1, |bytes| length(bytes.len())));
         self.0.extend_from_slice(field.unwrap_or_default());
@@ -95,6 +100,11 @@ impl Row {
             }
         }
     }
+}
+
+/// The value of a field that holds a height, a position or a version.
+pub(crate) fn number(field: &[u8]) -> Option<u64> {
+    i64::from_be_bytes(field.try_into().ok()?).try_into().ok()
 }
 
 /// A name without NUL, which PostgreSQL's `text` cannot hold. Different names stay different.

@@ -6,30 +6,38 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use quipu_analytics::tables::ColumnType::{self, Binary, Decimal, Flag, List, Number, Text, Time};
-use quipu_analytics::tables::Table;
+use quipu_analytics::tables::{Cell, Table};
 
-pub(crate) const SCHEMA_VERSION: u64 = 1;
-/// The names of the views and of the one index that is not a primary key.
+use crate::row::{Row, escaped};
+
+pub(crate) const SCHEMA_VERSION: u64 = 2;
+/// The names of the views and of the one index that is not a primary key, in version 1.
 pub(crate) const OTHER_NAMES: [&str; 3] = ["history", "payments", "quipu_holds_by_id"];
+/// The view that version 2 adds.
+pub(crate) const STATUS_VIEW: &str = "account_statuses";
+/// The primary key of a table with at most one row for each operation.
+const OPERATION: &[&str] = &["ledger", "height", "position", "operation"];
 /// The one text column that is `jsonb` in PostgreSQL.
 pub(crate) const VALUE_JSON: &str = "value_json";
 
 /// The tables that only grow. Each key follows the order of the chain, so that an insert touches only the end of its
 /// index. An index in any other order costs a page write for each row, so users add only those that they need.
 pub(crate) static CHAIN_TABLES: LazyLock<BTreeMap<Table, SqlTable>> = LazyLock::new(|| {
-    let operation: &[&str] = &["ledger", "height", "position", "operation"];
-    let keys: [(Table, &[&str]); 8] = [
+    let keys: [(Table, &[&str]); 11] = [
         (Table::Blocks, &["ledger", "height"]),
         (Table::Transactions, &["ledger", "height", "position"]),
         (Table::Members, &["ledger", "height", "key"]),
-        (Table::Writes, operation),
-        (Table::Assets, operation),
-        (Table::Accounts, operation),
+        (Table::Writes, OPERATION),
+        (Table::Assets, OPERATION),
+        (Table::Accounts, OPERATION),
         (
             Table::Postings,
             &["ledger", "height", "position", "operation", "account_id"],
         ),
-        (Table::Holds, operation),
+        (Table::Holds, OPERATION),
+        (Table::RefundedPayments, OPERATION),
+        (Table::StatusChanges, OPERATION),
+        (Table::IssuerChanges, OPERATION),
     ];
     keys.map(|(table, key)| (table, SqlTable::new(table.name(), parquet_columns(table), key)))
         .into()
@@ -44,6 +52,21 @@ pub(crate) static STATE: LazyLock<SqlTable> = LazyLock::new(|| {
         "state",
         parquet_columns(Table::Writes).chain([json]),
         &["ledger", "namespace", "key"],
+    )
+});
+
+/// The writes whose value is JSON that `value_json` cannot hold.
+pub(crate) static OMISSIONS: LazyLock<SqlTable> = LazyLock::new(|| {
+    let is_kept = |column: &Column| {
+        [OPERATION, &["namespace", "key", "key_text"]]
+            .concat()
+            .contains(&column.name)
+    };
+    let columns = parquet_columns(Table::Writes).filter(is_kept);
+    SqlTable::new(
+        "json_omissions",
+        columns.chain([Column::new("reason", Text)]),
+        OPERATION,
     )
 });
 
@@ -71,8 +94,19 @@ pub(crate) static POSITIONS: LazyLock<SqlTable> = LazyLock::new(|| {
     SqlTable::new("quipu_mirror", columns, &["ledger"])
 });
 
-pub(crate) fn all_tables() -> impl Iterator<Item = &'static SqlTable> {
-    CHAIN_TABLES.values().chain([&*STATE, &*BALANCES, &*POSITIONS])
+pub(crate) fn version_1_tables() -> impl Iterator<Item = &'static SqlTable> {
+    let chain = CHAIN_TABLES.range(..=Table::Holds).map(|(_, table)| table);
+    chain.chain([&*STATE, &*BALANCES, &*POSITIONS])
+}
+
+/// The tables that version 2 adds. It adds no column, which would break a user's view or trigger that has `*`.
+pub(crate) fn version_2_tables() -> impl Iterator<Item = &'static SqlTable> {
+    let chain = CHAIN_TABLES.range(Table::RefundedPayments..).map(|(_, table)| table);
+    chain.chain([&*OMISSIONS])
+}
+
+pub(crate) fn chain_table(table: Table) -> &'static SqlTable {
+    CHAIN_TABLES.get(&table).expect("only `operations` is not mirrored")
 }
 
 fn parquet_columns(table: Table) -> impl Iterator<Item = Column> {
@@ -143,6 +177,32 @@ impl SqlTable {
         let key = key.iter().map(find).collect();
         Self { name, columns, key }
     }
+
+    /// The field of one of this table's rows, or `None` if the table has no such column.
+    pub(crate) fn field<'r>(&self, row: &'r Row, name: &str) -> Option<Option<&'r [u8]>> {
+        row.fields()
+            .nth(self.columns.iter().position(|column| column.name == name)?)
+    }
+
+    /// A row that has the fields of a row of `writes` in the columns of the same name, and `cells` in the others.
+    pub(crate) fn row_beside(&self, write: &Row, dialect: Dialect, cells: &[Cell<'_>]) -> Row {
+        let (mut row, mut cells) = (Row::default(), cells.iter().copied());
+        for column in &self.columns {
+            match chain_table(Table::Writes)
+                .field(write, column.name)
+                .ok_or_else(|| cells.next())
+            {
+                Ok(field) => row.push_field(field),
+                Err(Some(Cell::Binary(name))) => row.push_field(Some(&escaped(name))),
+                Err(cell) => row.push(dialect, cell.unwrap_or(Cell::Null)),
+            }
+        }
+        row
+    }
+
+    fn is_key(&self, column: &Column) -> bool {
+        self.key.iter().any(|key| key.name == column.name)
+    }
 }
 
 /// Writes statements for one database.
@@ -164,12 +224,31 @@ impl Sql {
         }
     }
 
-    pub(crate) fn create_all(&self) -> String {
+    fn create_table(&self, SqlTable { name, columns, key }: &SqlTable) -> String {
+        let (prefix, columns, key) = (
+            &self.prefix,
+            list(columns, |it| it.definition(self.dialect)),
+            names(key),
+        );
+        format!("CREATE TABLE {prefix}{name} ({columns}, CONSTRAINT quipu_{name}_key PRIMARY KEY ({key}));")
+    }
+
+    /// Nothing here depends on a table of version 1, so that restoring a dump of that version can drop those.
+    pub(crate) fn create_version_2(&self) -> String {
+        let tables = String::from_iter(version_2_tables().map(|table| self.create_table(table)));
+        let (prefix, account) = (&self.prefix, names(&BALANCES.key));
+        format!(
+            "{tables} CREATE VIEW {prefix}{STATUS_VIEW} AS SELECT {account}, status, time FROM (
+                SELECT {account}, status, time,
+                    row_number() OVER (PARTITION BY {account} ORDER BY height DESC, position DESC, operation DESC) AS age
+                FROM {prefix}status_changes
+            ) AS changes WHERE age = 1 AND status <> 'active';"
+        )
+    }
+
+    pub(crate) fn create_version_1(&self) -> String {
         let (prefix, [history, payments, holds_by_id]) = (&self.prefix, OTHER_NAMES);
-        let tables = String::from_iter(all_tables().map(|SqlTable { name, columns, key }| {
-            let (columns, key) = (list(columns, |column| column.definition(self.dialect)), names(key));
-            format!("CREATE TABLE {prefix}{name} ({columns}, CONSTRAINT quipu_{name}_key PRIMARY KEY ({key}));")
-        }));
+        let tables = String::from_iter(version_1_tables().map(|table| self.create_table(table)));
         format!(
             "{tables}
             CREATE INDEX {holds_by_id} ON {prefix}holds (ledger, namespace, account_id, hold_id);
@@ -203,9 +282,26 @@ impl Sql {
         )
     }
 
+    /// Replaces the row that has the key of an input row. Only for SQLite.
+    pub(crate) fn update(table: &SqlTable) -> String {
+        let [key, others] = [true, false].map(|is_key| {
+            let columns = table
+                .columns
+                .iter()
+                .zip(1_usize..)
+                .filter(|(it, _)| table.is_key(it) == is_key);
+            Vec::from_iter(columns.map(|(column, number)| format!("{} = ?{number}", column.name)))
+        });
+        format!(
+            "UPDATE {} SET {} WHERE {}",
+            table.name,
+            others.join(", "),
+            key.join(" AND ")
+        )
+    }
+
     pub(crate) fn upsert(&self, table: &SqlTable) -> String {
-        let is_updated = |column: &&Column| table.key.iter().all(|key| key.name != column.name);
-        let updated = table.columns.iter().filter(is_updated);
+        let updated = table.columns.iter().filter(|column| !table.is_key(column));
         let updates = list(updated, |Column { name, .. }| format!("{name} = excluded.{name}"));
         let (insert, key) = (self.insert(table), names(&table.key));
         format!("{insert} ON CONFLICT ({key}) DO UPDATE SET {updates}")

@@ -3,39 +3,30 @@
 //! No error here quotes any part of the argument, because a malformed URL can have a password anywhere. The driver's own
 //! parser does, and it knows neither `verify-full` nor `sslrootcert`.
 
-use std::collections::BTreeMap;
-use std::ffi::OsStr;
+mod parameters;
+
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::Read;
 use std::net::IpAddr;
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 use std::{env, fmt};
 
-use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
-use tokio_postgres::config::{ChannelBinding, SslMode};
+use tokio_postgres::config::{ChannelBinding, SslMode, TargetSessionAttrs};
 use zeroize::Zeroizing;
 
+use self::parameters::Parameters;
 use crate::error::MirrorError;
 
 const MAX_TARGET_BYTES: usize = 4096;
 const MAX_PASSWORD_FILE_BYTES: u64 = 4096;
 /// PostgreSQL silently cuts a longer name.
 const MAX_SCHEMA_BYTES: usize = 63;
-const PARAMETERS: [&str; 10] = [
-    "host",
-    "port",
-    "user",
-    "dbname",
-    "sslmode",
-    "sslrootcert",
-    "channel_binding",
-    "connect_timeout",
-    "application_name",
-    "options",
-];
 
 /// Where the mirror's tables are. It is displayed as a path, or as a URL without parameters.
 #[derive(Clone)]
@@ -49,15 +40,39 @@ pub(crate) enum Location {
 
 #[derive(Clone)]
 pub(crate) struct Server {
-    pub(crate) config: Config,
+    /// What all hosts share.
+    config: Config,
+    pub(crate) hosts: Vec<Host>,
     pub(crate) schema: String,
     /// `None` means the system's.
     pub(crate) root_certificates: Option<PathBuf>,
-    /// Covers name resolution, TLS and the login, unlike the driver's option of that name.
+    /// Whether the certificate must name the host.
+    pub(crate) checks_name: bool,
+    /// The limit for resolving a name, and for logging in at one of its addresses.
     pub(crate) connect_timeout: Duration,
+    /// How often the mirror has given up on a statement.
+    pub(crate) stalls: Arc<AtomicU32>,
     /// The file from which each connection reads its password, so that the password can be rotated.
     password_file: Option<PathBuf>,
     url: String,
+}
+
+#[derive(Clone)]
+pub(crate) struct Host {
+    /// A host name, an IP address, or the directory of a Unix socket.
+    pub(crate) name: String,
+    pub(crate) port: u16,
+    pub(crate) ssl_mode: SslMode,
+}
+
+impl fmt::Display for Host {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.name.contains(':') {
+            write!(f, "[{}]:{}", self.name, self.port)
+        } else {
+            write!(f, "{}:{}", self.name.replace('/', "%2F"), self.port)
+        }
+    }
 }
 
 impl Target {
@@ -66,12 +81,24 @@ impl Target {
     /// # Errors
     /// [`MirrorError::Usage`], also if the text has a password or looks like another kind of connection string.
     pub fn parse(text: &OsStr, schema: Option<&str>) -> Result<Self, MirrorError> {
+        Self::parse_in(text, schema, &|_| None)
+    }
+
+    /// Like [`Self::parse`], but takes what a URL lacks from libpq's variables, which `environment` looks up.
+    ///
+    /// # Errors
+    /// [`MirrorError::Usage`], also if a variable asks for something that the mirror does not support.
+    pub fn parse_in(
+        text: &OsStr,
+        schema: Option<&str>,
+        environment: &dyn Fn(&str) -> Option<OsString>,
+    ) -> Result<Self, MirrorError> {
         ensure(
             (1..=MAX_TARGET_BYTES).contains(&text.len()),
             "the database's URL or path must have 1 to 4,096 bytes",
         )?;
         if let Some(("postgres" | "postgresql", rest)) = text.to_str().and_then(|text| text.split_once("://")) {
-            let server = Server::new(&url_parameters(rest)?, schema.unwrap_or("quipu"))?;
+            let server = Server::new(&Parameters::new(rest, environment)?, schema.unwrap_or("quipu"))?;
             return Ok(Self(Location::Postgres(server.into())));
         }
         ensure(
@@ -121,51 +148,43 @@ impl fmt::Display for Target {
 }
 
 impl Server {
-    fn new(parameters: &BTreeMap<&str, String>, schema: &str) -> Result<Self, MirrorError> {
+    fn new(parameters: &Parameters<'_>, schema: &str) -> Result<Self, MirrorError> {
         ensure(
             (1..=MAX_SCHEMA_BYTES).contains(&schema.len()) && !schema.starts_with("pg_") && !schema.contains('\0'),
             "--schema must have 1 to 63 bytes, and must not start with pg_",
         )?;
-        let get = |name: &str| {
-            parameters
-                .get(name)
-                .map(String::as_str)
-                .filter(|value| !value.is_empty())
-        };
-        let number = |name, default| {
-            let number = get(name).map_or(Ok(default), |text| text.parse().map(NonZeroU16::get));
-            number.map_err(|_| usage(&format!("the URL's {name} must be a number from 1 to 65535")))
-        };
-        let host = get("host").filter(|host| !host.contains(','));
-        let host = host.ok_or_else(|| usage("the URL needs one host, or ?host=DIRECTORY for a Unix socket"))?;
-        let (port, mut config) = (number("port", 5432)?, Config::new());
-        config
-            .host(host)
-            .port(port)
-            .ssl_mode(ssl_mode(host, get("sslmode"), get("sslrootcert").is_some())?);
+        let (get, hosts, mut config) = (|name| parameters.get(name), hosts(parameters)?, Config::new());
+        config.target_session_attrs(match get("target_session_attrs") {
+            None | Some("any") if hosts.len() == 1 => TargetSessionAttrs::Any,
+            None | Some("any" | "read-write" | "primary") => TargetSessionAttrs::ReadWrite,
+            Some(_) => return Err(parameters.invalid("target_session_attrs", "read-write, primary or any")),
+        });
         config.application_name(get("application_name").unwrap_or("quipu mirror"));
         config.channel_binding(match get("channel_binding") {
             None | Some("prefer") => ChannelBinding::Prefer,
             Some("require") => ChannelBinding::Require,
             Some("disable") => ChannelBinding::Disable,
-            Some(_) => return Err(usage("channel_binding must be require, prefer or disable")),
+            Some(_) => return Err(parameters.invalid("channel_binding", "require, prefer or disable")),
         });
         get("user").map(|user| config.user(user));
         get("dbname").map(|name| config.dbname(name));
         get("options").map(|options| config.options(options));
         let user = get("user").map(|user| format!("{user}@")).unwrap_or_default();
-        let host = if host.contains(':') {
-            format!("[{host}]")
-        } else {
-            host.replace('/', "%2F")
-        };
+        let addresses = Vec::from_iter(hosts.iter().map(Host::to_string)).join(",");
+        let root_certificates = get("sslrootcert").filter(|path| *path != "system").map(PathBuf::from);
+        let seconds = get("connect_timeout").map_or(Ok(10), str::parse::<u16>);
+        let seconds = seconds.map_err(|_| parameters.invalid("connect_timeout", "a number from 0 to 65535"))?;
         Ok(Self {
             config,
+            hosts,
             schema: schema.to_owned(),
-            root_certificates: get("sslrootcert").filter(|path| *path != "system").map(PathBuf::from),
-            connect_timeout: Duration::from_secs(number("connect_timeout", 10)?.into()),
+            // The system's authorities sign for anyone.
+            checks_name: get("sslmode") != Some("verify-ca") || root_certificates.is_none(),
+            root_certificates,
+            connect_timeout: NonZeroU16::new(seconds).map_or(Duration::MAX, |it| Duration::from_secs(it.get().into())),
+            stalls: Arc::default(),
             password_file: None,
-            url: format!("postgres://{user}{host}:{port}/{}", get("dbname").unwrap_or_default()),
+            url: format!("postgres://{user}{addresses}/{}", get("dbname").unwrap_or_default()),
         })
     }
 
@@ -185,65 +204,45 @@ fn is_path(text: &str) -> bool {
     !text.contains("://") && (is_explicit || !text.contains([':', '@', '=']))
 }
 
-/// Splits what follows `postgres://` into [`PARAMETERS`]. Those in the query replace the other parts.
-fn url_parameters(url: &str) -> Result<BTreeMap<&str, String>, MirrorError> {
-    // An unescaped password can contain any delimiter, so this comes before the URL is split.
-    let decoded = percent_decode_str(url).decode_utf8_lossy().to_lowercase();
-    let has_password = |(user, _): (&str, _)| user.contains(':') || user.to_lowercase().contains("%3a");
+fn hosts(parameters: &Parameters<'_>) -> Result<Vec<Host>, MirrorError> {
+    let [names, ports] = ["host", "port"].map(|name| Vec::from_iter(parameters.get(name).unwrap_or("").split(',')));
     ensure(
-        !url.rsplit_once('@').is_some_and(has_password) && !decoded.contains("password="),
-        "the URL must not contain a password, because other users can see it in the process list; set PGPASSWORD or \
-         pass --password-file, and write an `@` after the host as %40",
+        !names.contains(&""),
+        "the URL or PGHOST needs at least one host, or ?host=DIRECTORY for a Unix socket",
     )?;
-    let (rest, query) = url.split_once('?').unwrap_or((url, ""));
-    let (rest, database) = rest.split_once('/').unwrap_or((rest, ""));
-    let (user, address) = rest.rsplit_once('@').unwrap_or(("", rest));
-    let (host, port) = address
-        .rsplit_once(':')
-        .filter(|_| !address.ends_with(']'))
-        .unwrap_or((address, ""));
-    let ipv6 = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    ensure(
-        ipv6.is_some() || !host.contains([':', '[', ']']),
-        "the URL needs one host, as in postgres://USER@HOST:PORT/DB",
-    )?;
-    let parts = [
-        ("user", user),
-        ("host", ipv6.unwrap_or(host)),
-        ("port", port),
-        ("dbname", database),
-    ];
-    let query = query
-        .split_terminator('&')
-        .map(|pair| pair.split_once('=').unwrap_or_default());
-    let unknown = format!(
-        "the URL's parameters must be NAME=VALUE, with these names: {}",
-        PARAMETERS.join(", ")
-    );
-    let decode = |(name, value)| {
-        ensure(PARAMETERS.contains(&name), &unknown)?;
-        let value = percent_decode_str(value)
-            .decode_utf8()
-            .ok()
-            .filter(|value| !value.contains(char::is_control));
-        let value = value.ok_or_else(|| usage("the URL must be UTF-8 without control characters"))?;
-        Ok((name, value.into_owned()))
+    let host = |(&name, &port): (&&str, &&str)| {
+        let port = if port.is_empty() {
+            Ok(5432)
+        } else {
+            port.parse().map(NonZeroU16::get)
+        };
+        let port = port.ok().filter(|_| [1, names.len()].contains(&ports.len()));
+        Ok(Host {
+            name: name.to_owned(),
+            port: port.ok_or_else(|| parameters.invalid("port", "a number from 1 to 65535, or one for each host"))?,
+            ssl_mode: ssl_mode(name, parameters)?,
+        })
     };
-    parts.into_iter().chain(query).map(decode).collect()
+    names.iter().zip(ports.iter().cycle()).map(host).collect()
 }
 
-/// Either plain text, or TLS with a verified certificate and host name.
-fn ssl_mode(host: &str, mode: Option<&str>, has_roots: bool) -> Result<SslMode, MirrorError> {
-    let is_socket = host.starts_with('/');
+/// Either plain text, or TLS with a verified certificate. A variable is also meant for other programs and servers, so it
+/// may name a mode that is a mistake in the URL.
+fn ssl_mode(host: &str, parameters: &Parameters<'_>) -> Result<SslMode, MirrorError> {
+    let (is_socket, is_in_url) = (host.starts_with('/'), parameters.is_in_url("sslmode"));
     let is_loopback = host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    match mode {
+    let has_roots = parameters.is_in_url("sslrootcert");
+    let is_weaker = |mode| matches!((mode, has_roots), ("prefer" | "allow", _) | ("disable", true));
+    let mode = parameters.get("sslmode");
+    match mode.filter(|mode| is_in_url || !(is_socket || is_weaker(*mode))) {
         Some("disable") => Ok(SslMode::Disable),
         None if is_socket || is_loopback && !has_roots => Ok(SslMode::Disable),
         None | Some("verify-full" | "verify-ca" | "require") => {
             ensure(!is_socket, "a Unix socket has no TLS; leave sslmode out").map(|()| SslMode::Require)
         }
-        Some(_) => Err(usage(
-            "sslmode must be verify-full or disable; the mirror never falls back to plain text",
+        Some(_) => Err(parameters.invalid(
+            "sslmode",
+            "verify-full, verify-ca or disable; the mirror never falls back to plain text",
         )),
     }
 }

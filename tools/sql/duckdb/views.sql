@@ -41,6 +41,18 @@ CREATE OR REPLACE TEMPORARY VIEW accounts AS FROM quipu_table('accounts');
 CREATE OR REPLACE TEMPORARY VIEW postings AS FROM quipu_table('postings');
 CREATE OR REPLACE TEMPORARY VIEW holds AS FROM quipu_table('holds');
 
+-- Formats 1 and 2 lack these tables. A view needs files, so it then reads those of `blocks`, and fails if it is queried.
+SET VARIABLE quipu_has_level_4 = (
+    SELECT count(*) = (SELECT count(*) FROM blocks WHERE height = 0)
+    FROM glob(quipu_root() || getvariable('quipu_ledgers') || 'status_changes/000000000000-*.parquet')
+);
+CREATE OR REPLACE TEMPORARY MACRO quipu_level_4_table(name) AS TABLE
+    FROM quipu_files(if(getvariable('quipu_has_level_4'), name, 'blocks'))
+    WHERE if(getvariable('quipu_has_level_4'), true, error(name || ' is missing; export to a new directory'));
+CREATE OR REPLACE TEMPORARY VIEW refunded_payments AS FROM quipu_level_4_table('refunded_payments');
+CREATE OR REPLACE TEMPORARY VIEW status_changes AS FROM quipu_level_4_table('status_changes');
+CREATE OR REPLACE TEMPORARY VIEW issuer_changes AS FROM quipu_level_4_table('issuer_changes');
+
 -- The current value of every key.
 CREATE OR REPLACE TEMPORARY VIEW state AS
 SELECT namespace, plain_key AS key, plain_key_text AS key_text, value, value_text, height, position, time, ledger

@@ -39,3 +39,27 @@ fn backups_exports_and_receipts_open(fixture: &Fixture) {
         assert!(printed.contains(expected), "{printed}");
     }
 }
+
+/// The archive has the `tables` and the `mirror.db` that `export --format parquet` and `mirror` made of this chain:
+/// `tables-2` by 5be288a, and `tables-3` by the first commit with Parquet format 3. `mirrored` has the node afterwards.
+#[test]
+fn parquet_tables_and_a_mirror_continue_and_equal_new_ones() {
+    let fixture = &crate::fixture::level_4_5be288a();
+    let tables = |dir: &str| {
+        fixture.ok(&format!("export stopped/node1 --format parquet --out {dir}"));
+        ["_quipu_state", "status_changes/000000000000-000000001023.parquet"]
+            .map(|file| fixture.read(&format!("{dir}/{file}")))
+    };
+    fixture.add("5be288a-level-4/tables");
+    let [upgraded, current, new] = ["tables-2/tables", "tables-3/tables", "new"].map(tables);
+    assert!(upgraded == new && current[0] == new[0]);
+    let _cluster = Cluster::start(fixture, "mirrored");
+    let [migrated, current, new] = ["tables-2/mirror.db", "tables-3/mirror.db", "new.db"].map(|file| {
+        fixture.ok(&format!("mirror {file}"));
+        let database = rusqlite::Connection::open(fixture.path(file)).unwrap();
+        let query = "SELECT group_concat(s.account_id || status || original ORDER BY s.account_id)
+            FROM account_statuses s, refunded_payments";
+        database.query_row(query, [], |row| row.get::<_, String>(0)).unwrap()
+    });
+    assert_eq!([&migrated, &current], [&new, &new]);
+}

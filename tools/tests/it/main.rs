@@ -75,6 +75,7 @@ mod rust_client;
 mod shard_copies;
 mod sharded_data;
 mod slow_links;
+mod small_disk;
 mod spark;
 mod transactions;
 mod untouched_directories;

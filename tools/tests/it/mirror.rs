@@ -149,6 +149,7 @@ fn following_reports_its_lag_and_ends_on_a_signal(network: &Network, databases: 
         let address = free_address();
         (database.follow(network, &format!("--metrics {address}")), address)
     }));
+    network.ok(r#"tx put omitted "\u0000""#);
     put_and_read_back(network, databases, "followed");
     for ((mirror, address), database) in mirrors.iter().zip(databases) {
         mirror.wait_for_log("lag_seconds");
@@ -157,16 +158,40 @@ fn following_reports_its_lag_and_ends_on_a_signal(network: &Network, databases: 
         wait_for_metric(address, "height", |height| {
             Some(height) == database.height().map(|own| own as f64)
         });
-        wait_for_metric(address, "transactions_total", |count| count == 1.0);
+        wait_for_metric(address, "transactions_total", |count| count == 2.0);
+        wait_for_metric(address, "json_omissions_total", |count| count == 1.0);
+        mirror.wait_for_log("json_omissions");
         wait_for_metric(address, "lag_blocks", |blocks| blocks == 0.0);
         mirror.stop();
     }
 }
 
 mod full_tier {
+    use quipu_testkit::Process;
+
     use super::*;
     use crate::generated::names::put_bytes;
     use crate::load::connect;
+    use crate::small_disk::SmallDisk;
+
+    #[test]
+    #[ignore = "full tier"]
+    fn a_full_disk_is_outlasted_with_growing_pauses() {
+        let (network, address) = (Network::up(1), free_address());
+        let Some(_disk) = SmallDisk::mount(network.path("disk"), 8) else {
+            return;
+        };
+        let command = network.command(&["mirror", "disk/db", "--follow", "--metrics", &address]);
+        let mirror = Process::spawn(command, &network.path("mirror.log"));
+        mirror.wait_for_log("lag_seconds");
+        let started = std::time::Instant::now();
+        std::fs::write(network.path("disk/ballast"), vec![1; 8 << 20]).unwrap_err();
+        let height = put(&network, "later");
+        wait_for_metric(&address, "database_errors_total", |count| count >= 6.0);
+        assert!(started.elapsed().as_secs() >= 7, "the pauses have not doubled");
+        std::fs::remove_file(network.path("disk/ballast")).unwrap();
+        wait_for_metric(&address, "height", |mirrored| mirrored >= height as f64);
+    }
 
     #[test]
     #[ignore = "full tier"]

@@ -196,6 +196,22 @@ fn compare_balances(network: &Network, db: &mut DuckDb) {
     assert_eq!(select(&balances, "account total decimals"), expected);
     let kinds = "SELECT kind FROM postings GROUP BY kind HAVING count(*) = 2 ORDER BY 1";
     assert_eq!(db.column(kinds), json!(["order", "post", "refund", "takeover"]));
+    let refunds = "SELECT [account_id, counterparty_id, original, original_owner] FROM refunded_payments";
+    let refund = [
+        "organisation:development/till",
+        "member:bob",
+        "sale",
+        "organisation:development",
+    ];
+    assert_eq!(db.column(refunds), json!([refund]));
+    assert_eq!(
+        db.column("SELECT status FROM status_changes ORDER BY height"),
+        json!(["frozen", "active"])
+    );
+    assert_eq!(
+        db.column("SELECT account_id FROM issuer_changes"),
+        json!(["member:bob"])
+    );
     for row in &balances {
         let shown = run(network, 0, &format!("asset balance {} EUR!", text(&row["account"])));
         assert_eq!(shown["account"], row["account"]);

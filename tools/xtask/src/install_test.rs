@@ -13,8 +13,10 @@ use crate::{command, manual_test, setup};
 /// Runs the check. The build folder is kept inside the target folder, so later runs compile only our crates.
 pub(crate) fn check(root: &Path, environment: &setup::Environment) -> anyhow::Result<Outcome> {
     let readme = std::fs::read_to_string(root.join("README.md"))?;
-    let line = readme.lines().find(|line| line.starts_with("cargo install "));
-    let line = line.context("README.md has no line that starts with `cargo install`")?;
+    let line = readme
+        .lines()
+        .find(|line| line.contains("cargo install --locked --git"));
+    let line = line.context("README.md has no line with `cargo install --locked --git`")?;
     let build = setup::target_directory(root)?.join("install");
     std::fs::create_dir_all(&build)?;
     forget_own_crates(&build.join("quipu-build/release/.fingerprint"))?;

@@ -131,6 +131,7 @@ pub(crate) fn prepare(root: &Path, purpose: Purpose, check: bool) -> anyhow::Res
         let mut programs = vec![downloads::nginx(&target), downloads::seaweedfs(&target)];
         if purpose != Purpose::Tests {
             programs.extend(conda::installed(&target).map(Some).chain([downloads::etcd(&target)]));
+            programs.push(downloads::pgbouncer(&target));
             let generator = downloads::openapi_generator(&target).map(|folder| folder.display().to_string());
             environment.extend(generator.map(|folder| ("QUIPU_TEST_OPENAPI_GENERATOR".to_owned(), folder)));
         }

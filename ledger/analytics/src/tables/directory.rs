@@ -14,7 +14,7 @@ use quipu_ledger::atomic_file::sync_dir_if_possible;
 
 use super::error::{TablesError, at};
 use super::range::HeightRange;
-use super::schema::Table;
+use super::schema::{Format, Table};
 use super::state::ExportState;
 
 const STATE: &str = "_quipu_state";
@@ -63,9 +63,13 @@ impl Directory {
     }
 
     /// The files up to the range `last` that do not exist. Fails if a table has another file that an engine would read.
-    pub(super) fn missing_files(&self, last: HeightRange) -> Result<BTreeSet<(HeightRange, Table)>, TablesError> {
+    pub(super) fn missing_files(
+        &self,
+        last: HeightRange,
+        format: Format,
+    ) -> Result<BTreeSet<(HeightRange, Table)>, TablesError> {
         let mut missing = BTreeSet::new();
-        for &table in Table::ALL {
+        for table in format.tables() {
             let (folder, mut found) = (self.path.join(table.name()), BTreeSet::new());
             for name in list(&folder)? {
                 let text = name.to_string_lossy();
@@ -114,15 +118,17 @@ impl Directory {
         let names = list(&committed)?;
         for &table in Table::ALL.iter().rev() {
             let folder = self.path.join(table.name());
-            fs::create_dir_all(&folder).map_err(at(&folder))?;
             for name in names.iter().filter_map(|name| name.to_str()) {
                 let first = name.strip_prefix(table.name()).and_then(|rest| rest.strip_prefix('.'));
                 if let Some(first) = first.and_then(|first| first.parse().ok()) {
+                    fs::create_dir_all(&folder).map_err(at(&folder))?;
                     let target = self.file(HeightRange::of(first), table);
                     fs::rename(committed.join(name), &target).map_err(at(&target))?;
                 }
             }
-            sync_dir_if_possible(&folder).map_err(at(&folder))?;
+            if folder.exists() {
+                sync_dir_if_possible(&folder).map_err(at(&folder))?;
+            }
         }
         if names.iter().any(|name| name == STATE) {
             let target = self.path.join(STATE);

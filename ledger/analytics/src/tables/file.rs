@@ -35,8 +35,8 @@ pub(super) struct RangeFiles {
 
 impl RangeFiles {
     pub(super) fn create(path_of: impl Fn(Table) -> PathBuf, format: Format) -> Result<Self, TablesError> {
-        let create = |table: &Table| Ok((*table, TableFile::create(path_of(*table), *table, format)?));
-        let files = Table::ALL.iter().map(create).collect::<Result<_, _>>()?;
+        let create = |table| Ok((table, TableFile::create(path_of(table), table, format)?));
+        let files = format.tables().map(create).collect::<Result<_, _>>()?;
         Ok(Self { files, format })
     }
 
@@ -49,9 +49,10 @@ impl RowSink for RangeFiles {
     type Error = TablesError;
 
     fn push<'a>(&mut self, table: Table, parts: &[&[Cell<'a>]], appended: &[&[Cell<'a>]]) -> Result<(), TablesError> {
-        let appended = if self.format == Format::Linked { appended } else { &[] };
-        let file = self.files.get_mut(&table).expect("every table has a file");
-        file.push(parts, appended)
+        let appended = if self.format == Format::Basic { &[] } else { appended };
+        self.files
+            .get_mut(&table)
+            .map_or(Ok(()), |file| file.push(parts, appended))
     }
 }
 

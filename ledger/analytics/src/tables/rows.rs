@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quipu_ledger::asset::{self, Account, AssetAction, Instruction, InstructionId, Payment, PostingKind};
+use quipu_ledger::asset::{
+    self, Account, AccountStatus, AssetAction, Instruction, InstructionId, Payment, PostingKind,
+};
 use quipu_ledger::block::{BlockKind, Header};
 use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Membership;
@@ -31,6 +33,33 @@ pub fn write_rows<S: RowSink>(
     before: Option<&ChainContext>,
 ) -> Result<(), S::Error> {
     BlockRows { sink }.add_block(recorded, before)
+}
+
+/// Calls `add` if an applied instruction has a row in a table for protocol level 4. The cells are those between the
+/// columns `namespace` and `intent`; the others are the same as in the instruction's row of `writes`.
+pub fn level_4_row<T>(
+    id: &InstructionId,
+    instruction: &Instruction,
+    add: impl FnOnce(Table, &[Cell<'_>]) -> T,
+) -> Option<T> {
+    let add = |table, account, details: &[Cell<'_>]| {
+        let account = account_id(account);
+        let start = [instruction.asset.as_str(), &account, id.id.as_str()].map(Cell::text);
+        Some(add(table, &[&start, details].concat()))
+    };
+    let status = |status| [Cell::text(AccountStatus::name(status))];
+    match &instruction.action {
+        AssetAction::Freeze(account, scope) => add(Table::StatusChanges, account, &status(scope.map(Into::into))),
+        AssetAction::Close(account) => add(Table::StatusChanges, account, &status(Some(AccountStatus::Closed))),
+        AssetAction::TakeOver { from, to, .. } => add(Table::IssuerChanges, to, &[Cell::text(&account_id(from))]),
+        AssetAction::Refund { original, payment } => {
+            let (payer, owner) = (account_id(&payment.from), owner_id(&original.owner));
+            let [payer, original, owner] = [&payer, original.id.as_str(), &owner].map(Cell::text);
+            let details = [payer, original, owner, Decimal(payment.amount.units())];
+            add(Table::RefundedPayments, &payment.to, &details)
+        }
+        _ => None,
+    }
 }
 
 /// Writes the rows of one block.
@@ -199,6 +228,10 @@ impl<S: RowSink> BlockRows<'_, S> {
         id: &InstructionId,
         instruction: &Instruction,
     ) -> Written<S> {
+        level_4_row(id, instruction, |table, cells| {
+            self.sink.push(table, &[origin, cells], &[end])
+        })
+        .transpose()?;
         let mut rows = InstructionRows {
             sink: self.sink,
             origin,
@@ -273,15 +306,22 @@ impl<S: RowSink> InstructionRows<'_, S> {
 /// A text that identifies an account whatever the membership is. A slash in the owner's name, which the tools do not
 /// allow but the chain does, is escaped so that it cannot pass for the start of a label.
 fn account_id(account: &Account) -> String {
-    let kind = match account.owner {
+    let owner = owner_id(&account.owner);
+    match &account.label {
+        Some(label) => format!("{owner}/{}", label.as_str()),
+        None => owner,
+    }
+}
+
+fn owner_id(owner: &Owner) -> String {
+    let kind = match owner {
         Owner::Member(_) => "member",
         Owner::Organisation(_) => "organisation",
     };
-    let owner = account.owner.name().as_str().replace('%', "%25").replace('/', "%2F");
-    match &account.label {
-        Some(label) => format!("{kind}:{owner}/{}", label.as_str()),
-        None => format!("{kind}:{owner}"),
-    }
+    format!(
+        "{kind}:{}",
+        owner.name().as_str().replace('%', "%25").replace('/', "%2F")
+    )
 }
 
 /// The columns `step` and `decision`.

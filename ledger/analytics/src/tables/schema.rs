@@ -26,15 +26,30 @@ pub enum Table {
     Postings,
     /// Every opening and closing of a hold.
     Holds,
+    /// Every refund, with the payment that it pays back.
+    RefundedPayments,
+    /// Every freeze, unfreeze and closing of an account.
+    StatusChanges,
+    /// Every take-over of an asset by another issuer.
+    IssuerChanges,
 }
 
-/// The columns that the files of a directory have. Engines need them to be the same in all files of a table.
+/// The tables and columns that the files of a directory have. Engines need them to be the same in all files of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     /// Format 1.
     Basic,
     /// Format 2, which appends the columns for queries over several ledgers.
     Linked,
+    /// Format 3, which adds the tables for protocol level 4.
+    Level4,
+}
+
+impl Format {
+    pub(super) fn tables(self) -> impl Iterator<Item = Table> {
+        let has = move |table: &Table| self == Self::Level4 || *table <= Table::Holds;
+        Table::ALL.iter().copied().filter(has)
+    }
 }
 
 /// A column of a table.
@@ -199,6 +214,23 @@ const HOLDS: &[Column] = &[
     Time.optional("deadline"),
 ];
 
+/// The columns after [`ORIGIN`] of the tables for level 4. They have no short names, which depend on the membership, so
+/// that the SQL mirror can derive their rows from `writes` alone.
+const INSTRUCTION: &[Column] = &[
+    Text.required("asset"),
+    Text.required("account_id"),
+    Text.required("instruction_id"),
+];
+
+const REFUND: &[Column] = &[
+    Text.required("counterparty_id"),
+    Text.required("original"),
+    Text.required("original_owner"),
+    Decimal.required("amount"),
+];
+const STATUS: &[Column] = &[Text.required("status")];
+const ISSUER: &[Column] = &[Text.required("counterparty_id")];
+
 /// The columns that [`Format::Linked`] appends.
 const STEP: &[Column] = &[Text.optional("step"), Text.optional("decision")];
 const PLAIN_KEY: &[Column] = &[
@@ -222,6 +254,9 @@ impl Table {
         Self::Accounts,
         Self::Postings,
         Self::Holds,
+        Self::RefundedPayments,
+        Self::StatusChanges,
+        Self::IssuerChanges,
     ];
 
     /// The name of the table and of its directory.
@@ -237,6 +272,9 @@ impl Table {
             Self::Accounts => "accounts",
             Self::Postings => "postings",
             Self::Holds => "holds",
+            Self::RefundedPayments => "refunded_payments",
+            Self::StatusChanges => "status_changes",
+            Self::IssuerChanges => "issuer_changes",
         }
     }
 
@@ -263,13 +301,16 @@ impl Table {
             Self::Accounts => &[ORIGIN, ACCOUNT],
             Self::Postings => &[ORIGIN, ACCOUNT, POSTINGS],
             Self::Holds => &[ORIGIN, ACCOUNT, HOLDS],
+            Self::RefundedPayments => &[ORIGIN, INSTRUCTION, REFUND],
+            Self::StatusChanges => &[ORIGIN, INSTRUCTION, STATUS],
+            Self::IssuerChanges => &[ORIGIN, INSTRUCTION, ISSUER],
         };
         let appended: &[&[Column]] = match self {
             _ if format == Format::Basic => &[],
             Self::Blocks | Self::Members => &[LEDGER],
             Self::Transactions => &[STEP, INTENT, LEDGER],
             Self::Operations | Self::Writes => &[PLAIN_KEY, INTENT, LEDGER],
-            Self::Assets | Self::Accounts | Self::Postings | Self::Holds => &[INTENT, LEDGER],
+            _ => &[INTENT, LEDGER],
         };
         [columns, appended].concat().concat()
     }

@@ -41,9 +41,10 @@ impl ExportState {
         let (mut bytes, limit) = (Vec::new(), u64::try_from(MAX_STATE_BYTES).unwrap_or(u64::MAX));
         file.take(limit).read_to_end(&mut bytes).map_err(at(path))?;
         match split_title(&bytes) {
-            Some((3.., _)) => Err(TablesError::NewerFormat(path.to_owned())),
+            Some((4.., _)) => Err(TablesError::NewerFormat(path.to_owned())),
             Some((1, body)) if let Some(state) = Self::decode(Format::Basic, body) => Ok(Some(state)),
             Some((2, body)) if let Some(state) = Self::decode(Format::Linked, body) => Ok(Some(state)),
+            Some((3, body)) if let Some(state) = Self::decode(Format::Level4, body) => Ok(Some(state)),
             _ => Err(TablesError::Damaged(path.to_owned())),
         }
     }
@@ -58,6 +59,7 @@ impl ExportState {
         let number = match self.format {
             Format::Basic => 1,
             Format::Linked => 2,
+            Format::Level4 => 3,
         };
         [format!("{TITLE}{number}\n").into_bytes(), body].concat()
     }
@@ -84,6 +86,7 @@ fn checksum(format: Format, bytes: &[u8]) -> Hash {
     match format {
         Format::Basic => Hash::of(Context::ArchiveChecksum, &[bytes]),
         Format::Linked => Hash::of(Context::ArchiveChecksum, &[bytes, b"2"]),
+        Format::Level4 => Hash::of(Context::ArchiveChecksum, &[bytes, b"3"]),
     }
 }
 

@@ -23,8 +23,8 @@ use super::state::ExportState;
 /// A Parquet file cannot be extended, so a writer starts again at the first block of the last range, or at block 0 if a
 /// file is missing. It publishes nothing before it has reached the last block of the earlier export and found it equal.
 ///
-/// Tables that were written without the columns for several ledgers continue without them, because their source may
-/// have pruned its old blocks. [`Self::open_adding_columns`] adds them to the tables of a shard.
+/// Tables of an earlier format continue in it, because their source may have pruned its old blocks.
+/// [`Self::open_upgrading`] writes them again in the current one.
 pub struct TableWriter {
     /// The files of the range with the last pushed block, unless that range is complete already.
     files: Option<RangeFiles>,
@@ -60,6 +60,8 @@ pub struct TablesSummary {
     pub is_shard: bool,
     /// Whether the tables have the columns for queries over several ledgers.
     pub has_ledger_columns: bool,
+    /// Whether there are the tables of refunds, statuses and issuers.
+    pub has_level_4_tables: bool,
 }
 
 impl TableWriter {
@@ -68,7 +70,7 @@ impl TableWriter {
     /// # Errors
     /// If the directory cannot be used, is locked, or has other contents.
     pub fn open(path: &Path, network: NetworkId) -> Result<Self, TablesError> {
-        Self::open_with(path, network, false)
+        Self::open_with(path, network, |_, _| false)
     }
 
     /// Like [`Self::open`], but if the tables are a shard's and lack the columns for several ledgers, the writer starts
@@ -77,16 +79,24 @@ impl TableWriter {
     /// # Errors
     /// Like [`Self::open`].
     pub fn open_adding_columns(path: &Path, network: NetworkId) -> Result<Self, TablesError> {
-        Self::open_with(path, network, true)
+        Self::open_with(path, network, |format, is_shard| format == Format::Basic && is_shard)
     }
 
-    fn open_with(path: &Path, network: NetworkId, adds_columns: bool) -> Result<Self, TablesError> {
+    /// Like [`Self::open_adding_columns`], and also adds the tables for protocol level 4 to those of format 2.
+    ///
+    /// # Errors
+    /// Like [`Self::open`].
+    pub fn open_upgrading(path: &Path, network: NetworkId) -> Result<Self, TablesError> {
+        Self::open_with(path, network, |format, is_shard| format == Format::Linked || is_shard)
+    }
+
+    fn open_with(path: &Path, network: NetworkId, upgrades: fn(Format, bool) -> bool) -> Result<Self, TablesError> {
         let directory = Directory::open(path)?;
         let state = directory.state()?;
-        let published = state.as_ref().map_or(Format::Linked, |state| state.format);
+        let published = state.as_ref().map_or(Format::Level4, |state| state.format);
         let is_shard = state.as_ref().is_some_and(|state| state.end.governance().is_shard());
-        let format = if is_shard && adds_columns {
-            Format::Linked
+        let format = if upgrades(published, is_shard) {
+            Format::Level4
         } else {
             published
         };
@@ -96,7 +106,7 @@ impl TableWriter {
                 return Err(TablesError::OtherNetwork { tables, network });
             }
             Some(ExportState { range_start, end, .. }) => {
-                let missing = directory.missing_files(HeightRange::of(end.height()))?;
+                let missing = directory.missing_files(HeightRange::of(end.height()), published)?;
                 let is_enough = missing.iter().all(|(range, _)| range.last() >= end.height());
                 (
                     range_start.filter(|_| is_enough && format == published),
@@ -126,7 +136,7 @@ impl TableWriter {
         self.earlier.as_ref().map(ChainContext::height)
     }
 
-    /// Whether the writer replaces all files, in order to add columns.
+    /// Whether the writer replaces all files, in order to add columns or tables.
     #[must_use]
     pub fn is_adding_columns(&self) -> bool {
         self.format != self.published
@@ -236,7 +246,8 @@ impl TableWriter {
             added_transactions: self.added_transactions,
             restored_files: self.missing.len(),
             is_shard: last.is_some_and(|last| last.governance().is_shard()),
-            has_ledger_columns: format == Format::Linked,
+            has_ledger_columns: format != Format::Basic,
+            has_level_4_tables: format == Format::Level4,
         }
     }
 }

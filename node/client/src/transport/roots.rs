@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{VerifierBuilderError, WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -22,11 +23,27 @@ pub fn trusting_none() -> ClientConfig {
 /// # Errors
 /// If none of `roots` is a valid certificate.
 pub fn trusting(roots: Vec<CertificateDer<'static>>) -> Result<ClientConfig, VerifierBuilderError> {
+    verifying(roots, true)
+}
+
+/// Like [`trusting`], whichever host a certificate names. That is safe only with roots that sign for no one else.
+///
+/// # Errors
+/// If none of `roots` is a valid certificate.
+pub fn trusting_any_name(roots: Vec<CertificateDer<'static>>) -> Result<ClientConfig, VerifierBuilderError> {
+    verifying(roots, false)
+}
+
+fn verifying(roots: Vec<CertificateDer<'static>>, checks_name: bool) -> Result<ClientConfig, VerifierBuilderError> {
     let (mut config, mut store) = (trusting_none(), RootCertStore::empty());
     store.add_parsable_certificates(roots.clone());
     let provider = Arc::clone(config.crypto_provider());
     let standard = WebPkiServerVerifier::builder_with_provider(store.into(), provider).build()?;
-    let verifier = Arc::new(RootsVerifier { standard, roots });
+    let verifier = Arc::new(RootsVerifier {
+        standard,
+        roots,
+        checks_name,
+    });
     config.dangerous().set_certificate_verifier(verifier);
     Ok(config)
 }
@@ -37,6 +54,7 @@ pub fn trusting(roots: Vec<CertificateDer<'static>>) -> Result<ClientConfig, Ver
 struct RootsVerifier {
     standard: Arc<WebPkiServerVerifier>,
     roots: Vec<CertificateDer<'static>>,
+    checks_name: bool,
 }
 
 impl ServerCertVerifier for RootsVerifier {
@@ -48,7 +66,7 @@ impl ServerCertVerifier for RootsVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        match self
+        let verdict = match self
             .standard
             .verify_server_cert(certificate, intermediates, name, ocsp, now)
         {
@@ -58,6 +76,13 @@ impl ServerCertVerifier for RootsVerifier {
                     return Err(rustls::CertificateError::UnknownIssuer.into());
                 }
                 verify_server_name(&certificate.try_into()?, name).map(|()| ServerCertVerified::assertion())
+            }
+            verdict => verdict,
+        };
+        match verdict {
+            // The name is checked last, after the chain.
+            Err(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) if !self.checks_name => {
+                Ok(ServerCertVerified::assertion())
             }
             verdict => verdict,
         }

@@ -1,5 +1,11 @@
 //! The column `value_json`. One value that PostgreSQL's `jsonb` refused would stop the mirror permanently, so the
-//! limits here are well within the server's. SQLite gets the same values, so that both databases give the same answers.
+//! limits here are well within the server's.
+//!
+//! Both databases get the same normalised text: it has only the escapes that JSON requires, and of a repeated field only
+//! the last. SQLite would take the first, and before version 3.45 it compares field names without decoding them.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
 
 use serde::de::IgnoredAny;
 
@@ -12,38 +18,58 @@ const MAX_EXPONENT: u32 = 1000;
 /// The binary form of `jsonb` is this byte and the text.
 const JSONB_VERSION: u8 = 1;
 
-/// The field for a value, or `None` if the value is not JSON within the limits.
-pub(super) fn field(dialect: Dialect, value: &[u8]) -> Option<Vec<u8>> {
-    let mut rest = str::from_utf8(value).ok()?;
+/// The field for a value, or `None` if the value is not JSON. An error is the `reason` of a row in `json_omissions`.
+pub(crate) fn field(dialect: Dialect, value: &[u8]) -> Option<Result<Vec<u8>, &'static str>> {
+    let text = str::from_utf8(value).ok()?;
     // This checks only the grammar. It does not recurse, and accepts any number and any `\u` escape.
-    serde_json::from_str::<IgnoredAny>(rest).ok()?;
-    let (mut jsonb, mut depth) = (Vec::with_capacity(value.len().saturating_add(1)), 0_usize);
-    jsonb.push(JSONB_VERSION);
-    while let Some(first) = rest.bytes().next() {
-        let token;
-        (token, rest) = rest.split_at_checked(token_length(rest)?)?;
-        match first {
-            b'[' | b'{' => depth = depth.checked_add(1).filter(|depth| *depth <= MAX_DEPTH)?,
-            b']' | b'}' => depth = depth.checked_sub(1)?,
-            b'0'..=b'9' if !is_within_limits(token) => return None,
-            b'"' if token.contains(r"\u") => {
-                // Decoding refuses a lone surrogate. Encoding leaves no escape above U+007F, which a database in the
-                // encoding SQL_ASCII would refuse.
-                let text = serde_json::from_str::<String>(token)
-                    .ok()
-                    .filter(|text| !text.contains('\0'))?;
-                serde_json::to_writer(&mut jsonb, &text).ok()?;
-                continue;
+    serde_json::from_str::<IgnoredAny>(text).ok()?;
+    let mut field = Vec::with_capacity(value.len().saturating_add(1));
+    field.extend((dialect == Dialect::Postgres).then_some(JSONB_VERSION));
+    Some(normalise(text, &mut field).map(|()| field))
+}
+
+/// Appends the normal form of valid JSON to `out`.
+fn normalise(mut rest: &str, out: &mut Vec<u8>) -> Result<(), &'static str> {
+    // For each open array or object, the places of its field names in `out`.
+    let (mut open, mut last_string) = (Vec::<Vec<Range<usize>>>::new(), 0..0);
+    while let Some((token, after)) = token_length(rest).and_then(|length| rest.split_at_checked(length)) {
+        let start = out.len();
+        if token.contains('\\') {
+            // Encoding leaves no escape above U+007F, which a database in the encoding SQL_ASCII would refuse.
+            let text = serde_json::from_str::<String>(token).map_err(|_| "surrogate")?;
+            if text.contains('\0') {
+                return Err("nul");
             }
+            serde_json::to_writer(&mut *out, &text).expect("a vector takes any string");
+        } else {
+            out.extend_from_slice(token.as_bytes());
+        }
+        match token.as_bytes() {
+            b"[" | b"{" if open.len() == MAX_DEPTH => return Err("depth"),
+            b"[" | b"{" => open.push(Vec::new()),
+            b"]" | b"}" => drop_repeated_fields(out, &open.pop().unwrap_or_default()),
+            b":" if let Some(names) = open.last_mut() => names.push(last_string.clone()),
+            [b'"', ..] => last_string = start..out.len(),
+            [b'0'..=b'9', ..] if !is_within_limits(token) => return Err("number"),
             _ => {}
         }
-        jsonb.extend_from_slice(token.as_bytes());
+        rest = after;
     }
-    Some(if dialect == Dialect::Postgres {
-        jsonb
-    } else {
-        value.to_vec()
-    })
+    Ok(())
+}
+
+/// Keeps only the last field of each name in the object with which `out` ends.
+fn drop_repeated_fields(out: &mut Vec<u8>, names: &[Range<usize>]) {
+    let (mut seen, mut kept, mut end) = (BTreeSet::new(), Vec::with_capacity(names.len()), out.len());
+    for name in names.iter().rev() {
+        kept.extend(out.get(name.start..end).filter(|_| seen.insert(out.get(name.clone()))));
+        end = name.start;
+    }
+    if kept.len() < names.len() {
+        kept.reverse();
+        let fields = kept.concat();
+        out.splice(end.., fields);
+    }
 }
 
 /// The length of the string or unsigned number with which a part of valid JSON starts, or else 1.

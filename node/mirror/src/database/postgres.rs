@@ -1,25 +1,34 @@
 //! The connection to a PostgreSQL server.
 
+mod errors;
+mod login;
+
 use std::error::Error;
-use std::io;
 use std::pin::pin;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{SinkExt, TryStreamExt};
 use quipu_analytics::tables::ColumnType;
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::{sleep, timeout};
 use tokio_postgres::Client;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 
-use super::{Access, Connection, LOCK_TIMEOUT, Result, tls};
+use super::{Access, Connection, LOCK_TIMEOUT, Result, Warn};
 use crate::error::MirrorError;
 use crate::row::Row;
-use crate::schema::{Column, Sql, SqlTable, VALUE_JSON, names, quoted};
+use crate::schema::{
+    Column, OTHER_NAMES, STATUS_VIEW, Sql, SqlTable, VALUE_JSON, names, quoted, version_1_tables, version_2_tables,
+};
 use crate::target::Server;
 
-/// How long the mirror waits for the answer to a statement. It needs no TCP keepalive, because it never waits otherwise.
-const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a statement runs before the mirror asks whether the server is still working on it.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+/// A policy without effect on `quipu_mirror`, which shows that a restore is complete: a dump has the policies after all
+/// rows, indexes and triggers, and drops them first.
+const RESTORED: &str = "quipu_restored";
 /// How long a hung mirror keeps its locks.
 const HUNG_SECONDS: u32 = 15;
 /// A statement gets about this many bytes of rows, so that the timeouts do not depend on the size of a batch.
@@ -28,9 +37,6 @@ const STATEMENT_BYTES: usize = 1024 * 1024;
 const EXCLUSIVE_LOCK: i64 = i64::from_be_bytes(*b"quipusql");
 /// The signature of binary `COPY`, no flags and no header extension.
 const COPY_HEADER: &[u8] = b"PGCOPY\n\xff\r\n\0\0\0\0\0\0\0\0\0";
-/// The SQLSTATE classes and codes after which a retry can succeed: connection, deadlock, resources, shutdown or
-/// cancellation, lock timeout, idle timeout, and a standby that has not been promoted yet.
-const TRANSIENT_STATES: [&str; 7] = ["08", "40", "53", "57", "55P03", "25P03", "25006"];
 
 type BoxedError = Box<dyn Error + Send + Sync>;
 
@@ -38,33 +44,87 @@ pub(super) struct Postgres {
     client: Client,
     /// Drives the socket during each call, and closes it when it is dropped.
     runtime: Runtime,
-    schema: String,
+    server: Server,
+    warn: Warn,
 }
 
 impl Postgres {
-    pub(super) fn connect(server: &Server) -> Result<Self> {
-        let (config, tls) = (server.config_with_password()?, tls::connector(server)?);
+    pub(super) fn connect(server: &Server, has_had_tables: bool, warn: Warn) -> Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| MirrorError::of_database(&error, true))?;
-        let (client, socket) = wait(&runtime, server.connect_timeout, config.connect(tls))?;
-        if let Some(encoding) = socket
-            .parameter("server_encoding")
-            .filter(|name| !["UTF8", "SQL_ASCII"].contains(name))
-        {
-            return Err(MirrorError::Refused(format!(
-                "the database's encoding {encoding:?} cannot hold every key and value; create one with ENCODING 'UTF8'"
-            )));
-        }
-        runtime.spawn(socket);
         Ok(Self {
-            client,
+            client: runtime.block_on(login::to_any_host(server, has_had_tables))?,
             runtime,
-            schema: server.schema.clone(),
+            server: server.clone(),
+            warn,
         })
     }
 
+    /// Waits for as long as the server works on the statement. With a time limit, a slow trigger would fail every attempt.
     fn wait<T>(&self, statement: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T> {
-        wait(&self.runtime, STATEMENT_TIMEOUT, statement)
+        self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                result = statement => result.map_err(|error| errors::classify(&error)),
+                error = self.stall() => {
+                    self.server.stalls.fetch_add(1, Ordering::Relaxed);
+                    Err(error)
+                }
+            }
+        })
+    }
+
+    /// Returns once a second connection does not show that a statement of the mirror is running.
+    async fn stall(&self) -> MirrorError {
+        const RUNNING: &str = "SELECT FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND state = 'active'
+            AND (datname, usename) = (current_database(), session_user) AND wait_event IS DISTINCT FROM 'ClientRead'
+            AND application_name = current_setting('application_name')";
+        let started = Instant::now();
+        loop {
+            // Some servers allow no second connection, so each stall gives later statements longer.
+            sleep(PROBE_INTERVAL.saturating_mul(1 << self.server.stalls.load(Ordering::Relaxed).min(8))).await;
+            let probe = async {
+                let rows = login::to_any_host(&self.server, true)
+                    .await?
+                    .query_typed(RUNNING, &[])
+                    .await;
+                rows.map_err(|error| errors::classify(&error))
+            };
+            let silence = format!(
+                "the server has not answered a statement for {} s",
+                started.elapsed().as_secs()
+            );
+            match timeout(PROBE_INTERVAL, Box::pin(probe)).await {
+                Ok(Ok(rows)) if !rows.is_empty() => {
+                    (self.warn)(format!("{silence}; a trigger or an index may be slow"));
+                }
+                Ok(Err(cause)) => {
+                    return MirrorError::Unavailable(format!("{silence}; on a second connection: {cause}"));
+                }
+                _ => return MirrorError::Unavailable(silence),
+            }
+        }
+    }
+
+    /// Makes the views obey the row-level security of their reader, unless the user has set that option either way.
+    fn secure_views(&self, prefix: &str) -> Result<()> {
+        if self
+            .select("SELECT WHERE current_setting('server_version_num')::int >= 150000")?
+            .is_empty()
+        {
+            (self.warn)(format!(
+                "before PostgreSQL 15, the views history, payments and {STATUS_VIEW} bypass row-level security; \
+                 revoke them from restricted readers"
+            ));
+            return Ok(());
+        }
+        let open = self.query_catalogue(
+            "SELECT relname FROM pg_class WHERE relnamespace = (TABLE own_schema) AND relkind = 'v'
+                AND coalesce(reloptions::text, '') NOT LIKE '%security_invoker%'",
+        )?;
+        let is_open = |view: &&str| open.iter().any(|row| row.first() == Some(view.as_bytes()));
+        let mut views = OTHER_NAMES.into_iter().chain([STATUS_VIEW]).filter(is_open);
+        views.try_for_each(|view| self.execute(&format!("ALTER VIEW {prefix}{view} SET (security_invoker = true)")))
     }
 
     /// Runs a query on the catalogue, in which `own_schema` has the `oid` of the mirror's schema if that exists.
@@ -73,7 +133,7 @@ impl Postgres {
         self.query(
             &statement,
             &[Column::new("schema", ColumnType::Text)],
-            &[&Row::of(&[&self.schema])],
+            &[&Row::of(&[&self.server.schema])],
         )
     }
 
@@ -144,15 +204,66 @@ impl Connection for Postgres {
         Ok(())
     }
 
+    fn upsert(&self, sql: &Sql, table: &SqlTable, rows: &[&Row]) -> Result<()> {
+        self.query(&sql.upsert(table), &table.columns, rows).map(drop)
+    }
+
+    fn identity(&self) -> Result<Option<Vec<u8>>> {
+        let policy = self.query_catalogue(&format!(
+            "SELECT pg_policy.oid FROM pg_policy JOIN pg_class ON pg_class.oid = polrelid
+            WHERE relnamespace = (TABLE own_schema) AND relname = 'quipu_mirror' AND polname = '{RESTORED}'"
+        ))?;
+        Ok(policy.first().map(|row| row.bytes().to_vec()))
+    }
+
+    /// `pg_restore --jobs` does not keep the order of the dump.
+    fn is_restoring(&self) -> Result<bool> {
+        let query =
+            "SELECT FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'pg_restore'";
+        Ok(!self.select(query)?.is_empty())
+    }
+
+    fn act_as_owner(&self) -> Result<()> {
+        let query =
+            "SELECT set_config('role', pg_get_userbyid(relowner), true), set_config('row_security', 'off', true)
+            FROM pg_class WHERE relnamespace = (TABLE own_schema) AND relname = 'quipu_mirror'";
+        self.query_catalogue(query).map(drop)
+    }
+
+    fn complete(&self, Sql { prefix, .. }: &Sql, has_new_tables: bool) -> Result<()> {
+        if self.identity()?.is_none() {
+            self.execute(&format!(
+                "CREATE POLICY {RESTORED} ON {prefix}quipu_mirror USING (false)"
+            ))?;
+        }
+        let restricted = "SELECT relname FROM pg_class WHERE relnamespace = (TABLE own_schema) AND relrowsecurity";
+        let is_ours = |row: &Row| version_1_tables().any(|table| row.first() == Some(table.name.as_bytes()));
+        // Default privileges would show a restricted reader every row of a new table.
+        if has_new_tables && self.query_catalogue(restricted)?.iter().any(is_ours) {
+            for SqlTable { name, .. } in version_2_tables() {
+                self.execute(&format!("ALTER TABLE {prefix}{name} ENABLE ROW LEVEL SECURITY"))?;
+                (self.warn)(format!(
+                    "the new table {name} has row-level security too; add a policy for its readers"
+                ));
+            }
+        }
+        if has_new_tables {
+            (self.warn)("from PostgreSQL 15 on, readers of the views also need SELECT on their tables".to_owned());
+        }
+        self.secure_views(prefix)
+    }
+
     fn begin(&self, access: Access) -> Result<()> {
         let is_exclusive = access == Access::Create;
+        // For the user's triggers. The schema comes last, so that it hides no other table from them.
+        let schema = quoted(&self.server.schema).replace('\\', r"\\").replace('\'', "''");
         // At a stricter level, which a user can make the default, a statement would not see what the lock's last holder wrote.
         self.execute(&format!(
-            "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {}; SET LOCAL statement_timeout = {};
+            "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {}; SET LOCAL statement_timeout = 0;
             SET LOCAL idle_in_transaction_session_timeout = '{HUNG_SECONDS} s'; SET LOCAL jit = off;
+            SELECT set_config('search_path', concat_ws(',', nullif(current_setting('search_path'), ''), E'{schema}'), true);
             SELECT pg_advisory_xact_lock({EXCLUSIVE_LOCK}) WHERE {is_exclusive}",
             LOCK_TIMEOUT.as_millis(),
-            STATEMENT_TIMEOUT.as_millis(),
         ))
     }
 
@@ -175,10 +286,10 @@ impl Connection for Postgres {
         }
         self.begin(Access::Create)?;
         if !has_schema()? {
-            let statement = format!("CREATE SCHEMA {}", quoted(&self.schema));
+            let statement = format!("CREATE SCHEMA {}", quoted(&self.server.schema));
             self.execute(&statement).map_err(|error| {
                 error.explained(
-                    &format!("cannot create schema {:?}", self.schema),
+                    &format!("cannot create schema {:?}", self.server.schema),
                     "have an administrator create it for this user, or name another one with --schema",
                 )
             })?;
@@ -217,48 +328,6 @@ fn read_row(result: &tokio_postgres::Row) -> Result<Row, tokio_postgres::Error> 
         row.push_field(result.try_get::<_, Option<Encoded<'_>>>(index)?.map(|field| field.0));
     }
     Ok(row)
-}
-
-fn wait<T>(
-    runtime: &Runtime,
-    limit: Duration,
-    work: impl Future<Output = Result<T, tokio_postgres::Error>>,
-) -> Result<T> {
-    let stalled = |_| MirrorError::Unavailable(format!("the server did not answer within {} s", limit.as_secs()));
-    let result = runtime.block_on(async { tokio::time::timeout(limit, work).await });
-    result.map_err(stalled)?.map_err(|error| classify(&error))
-}
-
-fn classify(error: &tokio_postgres::Error) -> MirrorError {
-    if let Some(refusal) = error.as_db_error() {
-        let is_transient = TRANSIENT_STATES
-            .iter()
-            .any(|state| refusal.code().code().starts_with(state));
-        let detail = refusal
-            .detail()
-            .map(|detail| format!(" ({detail})"))
-            .unwrap_or_default();
-        return MirrorError::of_database(&format_args!("{}{detail}", refusal.message()), is_transient);
-    }
-    let Some(cause) = error.source() else {
-        return MirrorError::of_database(error, error.is_closed());
-    };
-    // These two kinds mean a wrong certificate, or a server that speaks another protocol.
-    let is_transient =
-        |cause: &io::Error| ![io::ErrorKind::InvalidData, io::ErrorKind::InvalidInput].contains(&cause.kind());
-    // The driver has no types for these causes.
-    let hint = match cause.to_string().as_str() {
-        "password missing" => "; set PGPASSWORD or pass --password-file",
-        "server does not support TLS" => "; enable TLS on the server, or allow plain text with sslmode=disable",
-        text if text.contains("peer certificate") => {
-            "; use a host name in the certificate, and its issuer as sslrootcert=FILE"
-        }
-        _ => "",
-    };
-    MirrorError::of_database(
-        &format_args!("{error}: {cause}{hint}"),
-        cause.downcast_ref().is_some_and(is_transient),
-    )
 }
 
 /// A value of any type in PostgreSQL's binary format.

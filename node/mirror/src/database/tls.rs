@@ -1,18 +1,18 @@
 //! Verification of a PostgreSQL server's certificate.
 
-use quipu_client::transport::roots::{trusting, trusting_none};
+use quipu_client::transport::roots::{trusting, trusting_any_name, trusting_none};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::error::MirrorError;
-use crate::target::{Server, read_file};
+use crate::target::{Host, Server, read_file};
 
 const MAX_ROOTS_BYTES: u64 = 4 * 1024 * 1024;
 
-pub(super) fn connector(server: &Server) -> Result<MakeRustlsConnect, MirrorError> {
-    if server.config.get_ssl_mode() == SslMode::Disable {
+pub(super) fn connector(server: &Server, host: &Host) -> Result<MakeRustlsConnect, MirrorError> {
+    if host.ssl_mode == SslMode::Disable {
         return Ok(MakeRustlsConnect::new(trusting_none()));
     }
     let roots = match &server.root_certificates {
@@ -22,7 +22,12 @@ pub(super) fn connector(server: &Server) -> Result<MakeRustlsConnect, MirrorErro
         }
         None => rustls_native_certs::load_native_certs().certs,
     };
-    trusting(roots).map(MakeRustlsConnect::new).map_err(|cause| {
+    let trust = if server.checks_name {
+        trusting
+    } else {
+        trusting_any_name
+    };
+    trust(roots).map(MakeRustlsConnect::new).map_err(|cause| {
         MirrorError::Refused(format!(
             "no usable root certificate: {cause}; name a PEM file with sslrootcert=FILE"
         ))

@@ -28,6 +28,8 @@ const TURN_TIME: Duration = Duration::from_secs(5);
 /// The interval between requests for new blocks, and for the certificate of pending ones.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// While the database fails, the pause doubles up to this.
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 struct Follower<'m> {
@@ -48,7 +50,7 @@ enum Turn {
 /// Copies one ledger up to its newest block, or for ever.
 pub(super) async fn run(mirror: &Mirror, ledgers: &Ledgers, network: NetworkId) -> Result<(), FollowError> {
     let (options, is_first) = (&mirror.options, network == ledgers.first().network());
-    let (mut follower, mut nodes) = (None, Nodes::default());
+    let (mut follower, mut nodes, mut pause) = (None, Nodes::default(), RETRY_PAUSE);
     let (mut progress_at, mut warned_at, mut is_retry) = (Instant::now(), None::<Instant>, false);
     let result = loop {
         let before = mirror.status(network).block;
@@ -63,6 +65,7 @@ pub(super) async fn run(mirror: &Mirror, ledgers: &Ledgers, network: NetworkId) 
         let has_advanced = mirror.status(network).block != before;
         if has_advanced || result.is_ok() {
             (progress_at, mirror.status(network).is_missing) = (Instant::now(), false);
+            pause = RETRY_PAUSE;
         }
         // A failure of the sources is certain only in a retry, which looks for new nodes and waits for all of them.
         let is_certain = std::mem::replace(&mut is_retry, result.is_err()) && !has_advanced;
@@ -91,7 +94,16 @@ pub(super) async fn run(mirror: &Mirror, ledgers: &Ledgers, network: NetworkId) 
             warned_at = Some(Instant::now());
             mirror.warn(network, format_args!("retrying: {error}"));
         }
-        sleep(RETRY_PAUSE).await;
+        let left = options
+            .timeout
+            .checked_sub(progress_at.elapsed())
+            .filter(|_| !options.follow);
+        sleep(pause.min(left.unwrap_or(pause))).await;
+        pause = if is_database {
+            pause.saturating_mul(2).min(MAX_RETRY_PAUSE)
+        } else {
+            RETRY_PAUSE
+        };
     };
     nodes.close().await;
     result

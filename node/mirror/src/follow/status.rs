@@ -29,6 +29,8 @@ pub struct LedgerStatus {
     pub blocks: u64,
     /// The number of transactions in them.
     pub transactions: u64,
+    /// The number of values in them that are JSON, but have no `value_json`.
+    pub json_omissions: u64,
     /// The number of batches dropped because the stored position had changed.
     pub conflicts: u64,
     /// The number of attempts in which all nodes and archives failed.
@@ -51,6 +53,7 @@ impl LedgerStatus {
             is_missing: false,
             blocks: 0,
             transactions: 0,
+            json_omissions: 0,
             conflicts: 0,
             source_errors: 0,
             database_errors: 0,
@@ -86,6 +89,7 @@ impl LedgerStatus {
         if is_written {
             self.blocks = self.blocks.saturating_add(batch.blocks());
             self.transactions = self.transactions.saturating_add(batch.transactions());
+            self.json_omissions = self.json_omissions.saturating_add(batch.changes.omissions.len() as u64);
         } else {
             self.conflicts = self.conflicts.saturating_add(1);
         }

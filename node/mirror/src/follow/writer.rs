@@ -154,7 +154,14 @@ impl<'m> Writer<'m> {
         };
         let (result, batch) = committing.await;
         let is_written = result?;
-        self.mirror.status(self.ledger.network()).on_commit(&batch, is_written);
+        let network = self.ledger.network();
+        if is_written && !batch.changes.omissions.is_empty() && self.mirror.status(network).json_omissions == 0 {
+            self.mirror.warn(
+                network,
+                "value_json cannot hold some JSON values; the table json_omissions lists them",
+            );
+        }
+        self.mirror.status(network).on_commit(&batch, is_written);
         if is_written {
             self.publish(batch.end().clone()).await?;
         } else {

@@ -2,6 +2,7 @@
 
 mod contents;
 mod guards;
+mod restores;
 mod server;
 mod stored_format;
 
@@ -27,13 +28,14 @@ fn postgres_mirrors_a_chain() {
         return;
     };
     check_all(&|name| Tables::Postgres(&server, name.to_owned()));
+    restores::check_all(&server);
     server::check_all(&mut server);
 }
 
 fn check_all(new: NewTables<'_>) {
     contents::check_all(new);
     guards::check_all(new);
-    stored_format::the_fixture_continues_like_a_new_mirror(new);
+    stored_format::check_all(new);
 }
 
 /// A file, or a schema.

@@ -32,6 +32,7 @@ fn urls_and_paths_are_understood() {
             "postgres://%2Fsockets:6?user=ann&dbname=books",
             "postgres://ann@%2Fsockets:6/books",
         ),
+        ("postgres://g:6,[::1]/d", "postgres://g:6,[::1]:5432/d"),
         ("ledger.db", "ledger.db"),
         ("./day=1/12:00.db", "./day=1/12:00.db"),
     ] {
@@ -53,7 +54,9 @@ fn a_mistake_is_named_and_the_text_is_not_repeated() {
         ("postgres://h/d?pwd=secret", "these names"),
         ("postgres://h/d?secret", "these names"),
         ("postgres:///d", "one host"),
-        ("postgres://g,h/d", "one host"),
+        ("postgres://g,/d", "one host"),
+        ("postgres://g,h/d?port=1,2,3", "one for each host"),
+        ("postgres://h/d?target_session_attrs=standby", "read-write"),
         ("postgres://h/d%00", "control characters"),
         ("postgres://h/d?sslmode=prefer", "never falls back"),
         ("postgres://h/d?sslmode=allow", "never falls back"),
@@ -79,7 +82,39 @@ fn a_mistake_is_named_and_the_text_is_not_repeated() {
     assert!(parse("ledger.db", Some("quipu")).is_err());
 }
 
+fn parse_with(text: &str, variable: &str, value: &str) -> Result<String, String> {
+    let target = Target::parse_in(text.as_ref(), None, &|name| (name == variable).then(|| value.into()));
+    target
+        .map(|target| target.to_string())
+        .map_err(|error| error.to_string())
+}
+
+#[test]
+fn variables_fill_in_what_the_url_lacks_or_are_refused() {
+    for (url, variable, value, shown) in [
+        ("postgres://h", "PGDATABASE", "d", "postgres://h:5432/d"),
+        ("postgres://h/own", "PGDATABASE", "d", "postgres://h:5432/own"),
+        ("postgres://?port=6", "PGHOST", "g,h", "postgres://g:6,h:6/"),
+        ("postgres://h", "PGPORT", "6", "postgres://h:6/"),
+        ("postgres://h", "PGSSLMODE", "prefer", "postgres://h:5432/"),
+        ("postgres://h", "PGGSSENCMODE", "disable", "postgres://h:5432/"),
+        ("file", "PGSERVICE", "books", "file"),
+    ] {
+        assert_eq!(parse_with(url, variable, value).as_deref(), Ok(shown));
+    }
+    for variable in ["PGSERVICE", "PGSSLMODE", "PGPORT", "PGGSSENCMODE", "PGSSLCRL"] {
+        let message = parse_with("postgres://h/d", variable, "secret").unwrap_err();
+        assert!(message.contains(variable) && !message.contains("secret"), "{message}");
+    }
+}
+
 proptest! {
+    #[test]
+    fn no_variable_puts_control_characters_into_a_message(name in "PG(PORT|USER|DATABASE)", value in "(?s).{0,9}") {
+        let (Ok(text) | Err(text)) = parse_with("postgres://h", &name, &value);
+        prop_assert!(!text.contains(char::is_control));
+    }
+
     #[test]
     fn any_password_is_refused_and_not_repeated(
         text in "(postgres://|postgres:/|pg://|)[a@]{0,3}:[ -Aé]{0,6}secret[ -Aé]{0,6}@h(:6)?/d",
@@ -88,7 +123,7 @@ proptest! {
     }
 
     #[test]
-    fn no_url_is_taken_for_a_file(text in r"postgres://([\[\]:/?&=@%a0é]|host=|port=){0,16}") {
+    fn no_url_is_taken_for_a_file(text in r"postgres://([\[\]:/?&=@%,a0é]|host=|port=){0,16}") {
         prop_assert!(Target::parse(text.as_ref(), None).map_or(true, |target| target.schema().is_some()));
     }
 }

@@ -1,12 +1,14 @@
 """The tables that `quipu export --format parquet` writes, as DataFrames and views."""
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 from pyspark.errors import AnalysisException
 from pyspark.sql import DataFrame, SparkSession
 
 TABLES = ("blocks", "transactions", "operations", "writes", "members", "assets", "accounts", "postings", "holds")
+_LEVEL_4_TABLES = ("refunded_payments", "status_changes", "issuer_changes")
 
 # What stands in for the columns that the queries use, and that tables of format 1 lack.
 _PLAIN_KEY = ("key AS plain_key", "key_text AS plain_key_text", "BIGINT(NULL) AS bucket", "false AS moved")
@@ -49,7 +51,7 @@ def open_tables(spark: SparkSession, directory: str | os.PathLike[str], *, views
     It has the tables of one ledger, or a subdirectory with the tables of each shard. The further view `state` has the
     current value of every key.
     """
-    tables = _read(spark, os.fspath(directory))
+    tables = _read(spark, os.fspath(directory), TABLES)
     if "ledger" not in tables["blocks"].columns:
         for name, table in tables.items():
             tables[name] = table.selectExpr("*", *_FORMAT_1_DEFAULTS.get(name, ()), "'' AS ledger")
@@ -59,6 +61,11 @@ def open_tables(spark: SparkSession, directory: str | os.PathLike[str], *, views
             f"each subdirectory of {directory} needs the tables of another ledger, with the column `ledger`; "
             "export them again"
         )
+    # Formats 1 and 2 lack these tables. The rows of only some shards would mislead.
+    with suppress(FileNotFoundError, AnalysisException):
+        added = _read(spark, os.fspath(directory), _LEVEL_4_TABLES)
+        if len({file.rpartition("/")[0] for file in added["status_changes"].inputFiles()}) == len(ledgers):
+            tables.update(added)
     if views:
         for name, table in tables.items():
             table.createOrReplaceTempView(name)
@@ -66,23 +73,23 @@ def open_tables(spark: SparkSession, directory: str | os.PathLike[str], *, views
     return tables
 
 
-def _read(spark: SparkSession, place: str) -> dict[str, DataFrame]:
+def _read(spark: SparkSession, place: str, names: tuple[str, ...]) -> dict[str, DataFrame]:
     # Without this option, brackets or braces in the directory's name would be read as a pattern.
     reader = spark.read.option("__globPaths__", "false")
     if "://" in place:
         try:
-            return {name: reader.parquet(f"{place.rstrip('/')}/{name}") for name in TABLES}
+            return {name: reader.parquet(f"{place.rstrip('/')}/{name}") for name in names}
         except AnalysisException as error:
             if "PATH_NOT_FOUND" not in str(error):
                 raise
-            return {name: spark.read.parquet(f"{place.rstrip('/')}/*/{name}") for name in TABLES}
+            return {name: spark.read.parquet(f"{place.rstrip('/')}/*/{name}") for name in names}
     root = Path(place)
     shards = [] if (root / "blocks").is_dir() else sorted(blocks.parent for blocks in root.glob("*/blocks"))
     ledgers = shards or [root]
     for ledger in ledgers:
-        if missing := [name for name in TABLES if not (ledger / name).is_dir()]:
+        if missing := [name for name in names if not (ledger / name).is_dir()]:
             raise FileNotFoundError(
                 f"{ledger} has no table {missing[0]}; "
                 "`quipu export SOURCE --format parquet --out DIR` writes the tables"
             )
-    return {name: reader.parquet(*(f"file://{ledger.resolve()}/{name}" for ledger in ledgers)) for name in TABLES}
+    return {name: reader.parquet(*(f"file://{ledger.resolve()}/{name}" for ledger in ledgers)) for name in names}

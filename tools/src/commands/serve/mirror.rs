@@ -44,6 +44,9 @@ pub(crate) struct Mirror {
     /// Keep copying new blocks until interrupted, wait for failed nodes and databases, and log the lag every 10s.
     #[arg(long)]
     follow: bool,
+    /// Never create the tables: if they are missing, wait until a backup is restored.
+    #[arg(long)]
+    wait_for_tables: bool,
     /// With --follow, serve Prometheus metrics at /metrics on this TCP address.
     #[arg(long, value_name = "IP:PORT", requires = "follow")]
     metrics: Option<SocketAddr>,
@@ -59,7 +62,7 @@ pub(crate) struct Mirror {
 
 impl Mirror {
     pub(crate) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
-        let target = Target::parse(&self.target, self.schema.as_deref())?;
+        let target = Target::parse_in(&self.target, self.schema.as_deref(), &|name| std::env::var_os(name))?;
         let target = target.with_password(self.password_file.as_deref())?;
         if self.follow {
             output.warn_at_once();
@@ -68,6 +71,7 @@ impl Mirror {
         let mut options = MirrorOptions::default();
         (options.follow, options.contacts) = (self.follow, global.contacts());
         options.timeout = global.timeout.unwrap_or(RETRY_TIMEOUT);
+        options.wait_for_tables = self.wait_for_tables;
         let access = ArchiveAccess::new(&self.s3, None, &self.ledgers.identity, global, output);
         for place in &self.archives {
             options.archives.push(access.open(place)?);

@@ -18,6 +18,7 @@ use super::Gateway;
 use crate::run::Rows as _;
 use crate::run::network::{Network, signal, wait_for_leader};
 use crate::run::{daemon, text};
+use crate::small_disk::SmallDisk;
 
 /// A route and a body.
 type Request = (&'static str, Value);
@@ -280,8 +281,6 @@ mod full_tier {
     mod restored;
 
     use std::fs;
-    use std::path::PathBuf;
-    use std::process::Command;
 
     use super::*;
 
@@ -338,24 +337,13 @@ mod full_tier {
         assert_eq!(versions(&network, "a"), 1);
     }
 
-    struct Mounted(PathBuf);
-
-    impl Drop for Mounted {
-        fn drop(&mut self) {
-            let _unmounted = Command::new("umount").arg("-l").arg(&self.0).output();
-        }
-    }
-
     #[test]
     #[ignore = "mounts a file system"]
     fn a_full_disk_stops_new_writes_until_space_is_freed() {
         let network = Network::up(1);
-        let disk = Mounted(network.path("gateway"));
-        fs::create_dir(&disk.0).unwrap();
-        let arguments = ["-t", "tmpfs", "-o", "size=100m", "tmpfs", disk.0.to_str().unwrap()];
-        if !quipu_testkit::can_run("mount", &arguments, "cannot mount a small file system; that needs root") {
+        let Some(disk) = SmallDisk::mount(network.path("gateway"), 100) else {
             return;
-        }
+        };
         let (mut gateway, caller) = start(&network, "gateway", &[]);
         let put = (
             "/v1/apply",

@@ -1,5 +1,6 @@
 //! Compares mirrors with the Parquet export, and with the state that the nodes have computed.
 
+use quipu_analytics::tables::Table;
 use serde_json::{Value, json};
 
 use super::database::Database;
@@ -21,7 +22,11 @@ pub(super) fn tables(network: &Network, source: &str, databases: &[Database]) {
         return;
     };
     let positions = Vec::from_iter(databases.iter().map(|database| database.rows("quipu_mirror")));
-    for table in "blocks transactions members writes assets accounts postings holds".split(' ') {
+    for table in Table::ALL
+        .iter()
+        .filter(|it| **it != Table::Operations)
+        .map(|it| it.name())
+    {
         let exported = parquet.run(&format!("FROM {table}"), &json!({}));
         for (database, positions) in databases.iter().zip(&positions) {
             let expected = exported.iter().filter_map(|row| as_mirrored(row.clone(), positions));

@@ -51,6 +51,9 @@ pub(super) fn check(network: &Network, databases: &[Database]) {
     assert!(refused.contains("certificate"), "{refused}");
     let refused = run_without_leak(mirror(&url).env("PGPASSWORD", format!("{PASSWORD}!")), 1).err;
     assert!(refused.contains("password"), "{refused}");
+    let refused = run_without_leak(mirror(&server.url()).env("PGSSLMODE", "verify-full"), 1).err;
+    assert!(refused.contains("certificate"), "{refused}");
+    run_without_leak(mirror(&url).args(["--wait-for-tables", "--timeout", "1ms"]), 5);
     run_without_leak(&mut mirror(&url), 0);
     assert_eq!(
         server.admin_sql("SELECT ledger FROM quipu.quipu_mirror").unwrap(),

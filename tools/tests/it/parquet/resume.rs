@@ -133,7 +133,7 @@ fn a_directory_with_other_contents_or_another_writer_is_refused_and_left_alone()
     fs::rename(copy, tables.join("mine.parquet")).unwrap();
     assert_eq!(export(dir, "sound", "tables").expect(0).json()["added_blocks"], "0");
 
-    fs::write(tables.join(STATE), "quipu-tables 3\n").unwrap();
+    fs::write(tables.join(STATE), "quipu-tables 4\n").unwrap();
     refuses("sound", "tables", 7, "upgrade_needed");
     fs::write(tables.join(STATE), "quipu-tables 1\n").unwrap();
     refuses("sound", "tables", 3, "tables_damaged");

@@ -131,7 +131,7 @@ mod full_tier {
     fn downgrade(state: &Path) {
         type Stored = (ByteBuf, Hash);
         let bytes = fs::read(state).unwrap();
-        let body = bytes.strip_prefix(b"quipu-tables 2\n").unwrap();
+        let body = bytes.strip_prefix(b"quipu-tables 3\n").unwrap();
         let (start, end): (Option<Stored>, Stored) = codec::decode(body, body.len()).unwrap();
         let convert = |(context, _): Stored| {
             let sum = Hash::of(Context::ArchiveChecksum, &[context.as_slice()]);

@@ -66,6 +66,10 @@ pub(super) fn nginx(target: &Path) -> Option<PathBuf> {
     first_that_runs(["nginx".into(), "/usr/sbin/nginx".into(), unpacked], "-v")
 }
 
+pub(super) fn pgbouncer(target: &Path) -> Option<PathBuf> {
+    find("pgbouncer", &target.join("pgbouncer"))
+}
+
 /// SeaweedFS, the S3 server. Our own copy is preferred, because the options differ between versions.
 pub(super) fn seaweedfs(target: &Path) -> Option<PathBuf> {
     first_that_runs([target.join("seaweedfs/bin/weed"), "weed".into()], "version")
@@ -179,6 +183,16 @@ pub(super) fn install_postgresql(target: &Path) {
         && if [ -d partial/lib ]; then cp -a partial/lib partial/usr; fi \
         && mv partial/usr . && rm -r partial *.deb";
     run_apt_script(script, &target.join("postgresql"));
+}
+
+/// Unpacks PgBouncer and the libraries that the system lacks, and writes a script that runs it with them.
+pub(super) fn install_pgbouncer(target: &Path) {
+    let script = r#"apt-get download -qq pgbouncer $(apt-get install --simulate --no-install-recommends pgbouncer |
+            awk '/^Inst lib(c-?ares|event)/ { print $2 }') &&
+        for file in *.deb; do dpkg-deb --extract $file . && rm $file || exit; done &&
+        printf '%s\n' '#!/bin/sh' 'export LD_LIBRARY_PATH="${0%/*}/usr/lib/$(uname -m)-linux-gnu"' \
+            'exec "${0%/*}/usr/sbin/pgbouncer" "$@"' > pgbouncer && chmod +x pgbouncer"#;
+    run_apt_script(script, &target.join("pgbouncer"));
 }
 
 /// Unpacks a Debian package into `folder`. Installing it would start its server.

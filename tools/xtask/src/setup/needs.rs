@@ -236,6 +236,15 @@ pub(super) const FULL_TIER: &[Need] = &[
         optional: true,
         ..ETCD
     },
+    Need {
+        name: "PgBouncer",
+        why: "is the connection pooler in a test of the SQL mirror",
+        advice: "put pgbouncer on the PATH",
+        find: |target| location(downloads::pgbouncer(target)),
+        package: None,
+        install: Some((BY_UNPACKING, downloads::install_pgbouncer)),
+        optional: true,
+    },
     conda_forge!(conda::GO, "runs and lints the Go example"),
     conda_forge!(conda::ACTIONLINT, "lints the GitHub workflows"),
     conda_forge!(conda::SHELLCHECK, "lints the curl example and the workflows' commands"),

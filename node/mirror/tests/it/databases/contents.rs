@@ -7,7 +7,7 @@ use proptest::test_runner::TestRunner;
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::TimeMs;
 use quipu_fixtures::linked::{Ledger, Options, SPREAD, Simulation};
-use quipu_ledger::asset::{self, AssetAction, AssetDefinition, Balance, RecordKey};
+use quipu_ledger::asset::{self, Account, AccountStatus, AssetAction, AssetDefinition, Balance, RecordKey};
 use quipu_ledger::policy::Owner;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::shard::plain_key;
@@ -24,9 +24,20 @@ pub fn check_all(new: NewTables<'_>) {
     the_largest_amounts_and_odd_names_are_exact(&new("amounts"));
     bytes_are_exact(&new("bytes"));
     only_json_within_the_limits_is_json(&new("json"));
+    json_is_normalised(&new("normal"));
 }
 
-/// Compares `balances` and `state` with what execution has computed.
+fn account_id(Account { owner, label }: &Account) -> String {
+    let kind = if matches!(owner, Owner::Member(_)) {
+        "member"
+    } else {
+        "organisation"
+    };
+    let label = label.as_ref().map(|label| format!("/{}", label.as_str()));
+    format!("{kind}:{}{}", owner.name().as_str(), label.unwrap_or_default())
+}
+
+/// Compares `balances`, the statuses and `state` with what execution has computed.
 fn assert_equals_ledger(tables: &Tables<'_>, name: &str, ledger: &Ledger) {
     let balances = ledger
         .scan("cash.balance", RecordKey::ACCOUNTS)
@@ -36,24 +47,26 @@ fn assert_equals_ledger(tables: &Tables<'_>, name: &str, ledger: &Ledger) {
                 panic!("not an account")
             };
             let Balance { available, held, .. } = asset::decode(value).unwrap();
-            let kind = if matches!(account.owner, Owner::Member(_)) {
-                "member"
-            } else {
-                "organisation"
-            };
-            let label = account
-                .label
-                .map(|label| format!("/{}", label.as_str()))
-                .unwrap_or_default();
-            let row = format!(
-                "{}|{kind}:{}{label}|{available}|{held}",
-                asset.as_str(),
-                account.owner.name().as_str()
-            );
+            let row = format!("{}|{}|{available}|{held}", asset.as_str(), account_id(&account));
             row.replace('\\', r"\\").replace('\0', r"\0")
         });
     let query = format!("SELECT asset, account_id, available, held FROM balances WHERE ledger = '{name}'");
     assert_eq!(tables.rows(&query), Vec::from_iter(BTreeSet::from_iter(balances)));
+
+    let statuses = ledger.scan("cash.balance", RecordKey::STATUSES).into_iter();
+    let statuses = statuses.map(|(key, value)| {
+        let Ok(RecordKey::Status(account, asset)) = asset::decode(key) else {
+            panic!("not a status")
+        };
+        format!(
+            "{}|{}|{}",
+            asset.as_str(),
+            account_id(&account),
+            AccountStatus::name(asset::decode(value).ok())
+        )
+    });
+    let query = format!("SELECT asset, account_id, status FROM account_statuses WHERE ledger = '{name}'");
+    assert_eq!(tables.rows(&query), Vec::from_iter(BTreeSet::from_iter(statuses)));
 
     let (spaces, mut state) = (["default", "cash", "deeds", "notary", SPREAD], BTreeSet::new());
     for space in spaces {
@@ -85,6 +98,12 @@ fn random_payments_give_the_ledgers_balances(new: NewTables<'_>) {
             mirror(&mut database, &chain[..end]).unwrap();
         }
         assert_equals_ledger(&tables, "main", &ledger);
+        let linked = "SELECT r.instruction_id, r.amount FROM refunded_payments r WHERE EXISTS (
+            SELECT 1 FROM payments p WHERE p.instruction_id = r.original AND p.account_id = r.counterparty_id)";
+        assert_eq!(
+            tables.rows(linked),
+            tables.rows("SELECT instruction_id, amount FROM payments WHERE kind = 'refund'")
+        );
         kinds.extend(tables.rows("SELECT kind FROM postings UNION SELECT kind FROM holds"));
     }
     assert_eq!(
@@ -218,10 +237,45 @@ fn only_json_within_the_limits_is_json(tables: &Tables<'_>) {
     mirror(&mut tables.open(), &ledger.chain.recorded()).unwrap();
     let json = tables.rows("SELECT value_text FROM state WHERE value_json IS NOT NULL AND key_text LIKE '%valid%'");
     assert_eq!(BTreeSet::from_iter(json), BTreeSet::from_iter(valid));
-    let parsed = tables.pick("value_text", "value_text::jsonb");
-    let changed =
-        format!("SELECT count(*) FROM state WHERE CASE WHEN value_json IS NOT NULL THEN value_json <> {parsed} END");
+    let differs = tables.pick(
+        "value_json->>0 IS NOT value_text->>0 OR json_type(value_json) <> json_type(value_text)",
+        "value_json <> value_text::jsonb",
+    );
+    let changed = format!("SELECT count(*) FROM state WHERE CASE WHEN value_json IS NOT NULL THEN {differs} END");
     assert_eq!(tables.rows(&changed), ["0"]);
+    let reasons = tables.rows("SELECT reason, count(*) FROM json_omissions WHERE key_text LIKE '%valid%' GROUP BY 1");
+    assert_eq!(reasons, ["depth|2", "nul|2", "number|4", "surrogate|3"]);
+}
+
+/// Objects whose field names repeat in several spellings. `serde_json` also keeps the last.
+fn json_is_normalised(tables: &Tables<'_>) {
+    let name = r#""(a|\\u0061|é|\\u00e9|/|\\/)" ?: ?"#;
+    let object = |value: &str| format!(r"\{{ ?({name}({value}), ?){{0,4}}{name}({value})\}}");
+    let pattern = object(&format!(r#"[0-9]|\[{},"a"\]"#, object(r#"[0-9]|"[},]"|\{\}"#)));
+    let (values, mut runner) = (proptest::string::string_regex(&pattern).unwrap(), TestRunner::default());
+    let puts = (0..300).map(|key: u32| {
+        put(
+            SPREAD,
+            &key.to_string(),
+            &values.new_tree(&mut runner).unwrap().current(),
+        )
+    });
+    let mut ledger = Ledger::founded(0);
+    assert_eq!(ledger.send(BOB, Vec::from_iter(puts)), Ok(()));
+    mirror(&mut tables.open(), &ledger.chain.recorded()).unwrap();
+    let rows = tables.rows(&format!(
+        "SELECT value_text, value_json FROM state WHERE namespace = '{SPREAD}'"
+    ));
+    assert_eq!(rows.len(), 300);
+    for row in rows {
+        let (raw, normal) = row.split_once('|').unwrap();
+        let [expected, found] = [raw, normal].map(|text| text.parse::<serde_json::Value>().unwrap());
+        assert_eq!(
+            (found, normal.replace(' ', "").len()),
+            (expected.clone(), expected.to_string().len()),
+            "{row}"
+        );
+    }
 }
 
 #[test]

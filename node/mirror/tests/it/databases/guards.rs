@@ -86,11 +86,11 @@ fn a_users_index_can_stop_the_mirror_until_it_is_dropped(tables: &Tables<'_>, ch
 }
 
 /// Creates a row trigger that runs `statement`. In PostgreSQL, a `BEFORE` trigger then skips the row.
-fn create_trigger(tables: &Tables<'_>, event: &str, statement: &str) {
+pub fn create_trigger(tables: &Tables<'_>, event: &str, statement: &str) {
     tables.execute(&tables.pick(
         format!("CREATE TRIGGER own {event} BEGIN {statement}; END"),
         format!(
-            "CREATE FUNCTION own() RETURNS trigger LANGUAGE plpgsql SET search_path FROM CURRENT
+            "CREATE FUNCTION own() RETURNS trigger LANGUAGE plpgsql
             AS $$ BEGIN {statement}; RETURN NULL; END $$;
             CREATE TRIGGER own {event} FOR EACH ROW EXECUTE FUNCTION own()"
         ),
@@ -163,9 +163,9 @@ fn changed_tables_are_reported(new: NewTables<'_>, chain: &[RecordedBlock]) {
         ("UPDATE quipu_mirror SET height = 1", "Damaged", "quipu_mirror"),
         ("UPDATE quipu_mirror SET context = 'x'", "Damaged", "quipu_mirror"),
         (
-            "UPDATE quipu_mirror SET schema_version = 2; DROP TABLE state",
+            "UPDATE quipu_mirror SET schema_version = 3; DROP TABLE state",
             "NewerSchema",
-            "version 2",
+            "version 3",
         ),
     ];
     for (index, (change, variant, detail)) in cases.into_iter().enumerate() {
@@ -173,9 +173,25 @@ fn changed_tables_are_reported(new: NewTables<'_>, chain: &[RecordedBlock]) {
         let mut running = tables.open();
         mirror(&mut running, &chain[..chain.len() - 1]).unwrap();
         tables.execute(change);
-        assert_fails(mirror(&mut running, chain), variant, detail);
+        if tables.pick(false, change == "DROP TABLE quipu_mirror") {
+            assert_fails(mirror(&mut running, chain), "Unavailable", "restored");
+        } else {
+            assert_fails(mirror(&mut running, chain), variant, detail);
+        }
         assert_fails(mirror(&mut tables.open(), chain), variant, detail);
     }
+}
+
+#[test]
+fn sqlite_runs_mathematical_functions_and_a_triggers_own_conflict_policy() {
+    let dir = tempfile::tempdir().unwrap();
+    let (tables, chain) = (Tables::Sqlite(dir.path().join("db")), chain());
+    mirror(&mut tables.open(), &chain[..chain.len() - 1]).unwrap();
+    tables.execute("CREATE TABLE tens (id TEXT PRIMARY KEY, n INT); INSERT INTO tens VALUES ('member:bob', 0)");
+    let copy = "INSERT OR REPLACE INTO tens VALUES (NEW.account_id, floor(NEW.available / 10.0))";
+    create_trigger(&tables, "AFTER UPDATE ON balances", copy);
+    mirror(&mut tables.open(), &chain).unwrap();
+    assert_eq!(tables.rows("SELECT * FROM tens"), ["member:alice|9", "member:bob|10"]);
 }
 
 #[test]

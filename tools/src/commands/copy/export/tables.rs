@@ -77,11 +77,11 @@ pub(super) fn export_shards(
 }
 
 fn update(source: &ChainSource, dir: &Path, output: Output) -> Result<TablesSummary, CliError> {
-    let writer = TableWriter::open_adding_columns(dir, source.network())?;
+    let writer = TableWriter::open_upgrading(dir, source.network())?;
     let is_adding_columns = writer.is_adding_columns();
     match write_blocks(writer, source, output) {
         Err(error) if is_adding_columns && error.code == "not_whole" => {
-            output.warn("the source lacks old blocks, so the tables continue without those columns");
+            output.warn("the source lacks old blocks, so the tables continue in their earlier format");
             write_blocks(TableWriter::open(dir, source.network())?, source, output)
         }
         result => result,
@@ -93,7 +93,7 @@ fn write_blocks(mut writer: TableWriter, source: &ChainSource, output: Output) -
         return Ok(writer.finish_behind(source.last())?);
     }
     if writer.is_adding_columns() {
-        output.note("the tables lack the columns for shards, so they are written again from block 0");
+        output.note("the tables have an earlier format, so they are written again from block 0");
     }
     let first = writer.next_height();
     let total = source.last().height.next().since(first);
@@ -120,6 +120,7 @@ fn describe(summary: TablesSummary, source: &ChainSource, dir: &Path) -> (Value,
         "not_executed": not_executed.to_string(),
         "is_shard": summary.is_shard,
         "has_ledger_columns": summary.has_ledger_columns,
+        "has_level_4_tables": summary.has_level_4_tables,
     });
     let mut lines = vec![
         format!("tables        {dir}"),
@@ -142,14 +143,19 @@ fn describe(summary: TablesSummary, source: &ChainSource, dir: &Path) -> (Value,
             "not executed  {not_executed} newer block(s) have no outcomes: the node stopped before it executed them"
         ));
     }
+    let remedy = if summary.is_shard || summary.has_ledger_columns {
+        "the next export from a source with all blocks adds them"
+    } else {
+        "an export to a new directory has them"
+    };
     if !summary.has_ledger_columns {
-        let remedy = if summary.is_shard {
-            "the next export from a source with all blocks adds them"
-        } else {
-            "an export to a new directory has them"
-        };
         lines.push(format!(
             "columns       those for shards and intents are missing; {remedy}"
+        ));
+    }
+    if !summary.has_level_4_tables {
+        lines.push(format!(
+            "missing       the tables of refunds, statuses and issuers; {remedy}"
         ));
     }
     (json, lines.join("\n") + shard_line(summary.is_shard))

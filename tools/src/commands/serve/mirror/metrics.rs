@@ -25,6 +25,11 @@ pub(crate) const METRICS: &[Metric<LedgerStatus>] = &[
     metric("quipu_mirror_transactions_total", "Transactions written", |it| {
         it.transactions.into()
     }),
+    metric(
+        "quipu_mirror_json_omissions_total",
+        "JSON values without value_json",
+        |it| it.json_omissions.into(),
+    ),
     metric("quipu_mirror_conflicts_total", "Batches lost to another mirror", |it| {
         it.conflicts.into()
     }),
