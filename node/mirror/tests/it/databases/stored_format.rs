@@ -38,7 +38,12 @@ pub fn check_all(new: NewTables<'_>) {
     let fresh = new("fresh");
     mirror(&mut fresh.open(), &chain).unwrap();
     for (stored, [sqlite, postgres]) in [(new("stored"), VERSION_1), (new("stored2"), VERSION_2)] {
-        stored.execute(stored.pick(sqlite, postgres));
+        // Servers before version 15 lack this option, and the mirror sets it again on the others.
+        stored.execute(
+            &stored
+                .pick(sqlite, postgres)
+                .replace("WITH (security_invoker='true')", ""),
+        );
         let next = position(&mut stored.open(), &chain).unwrap().next_height();
         assert_eq!(next, chain.last().unwrap().height());
         mirror(&mut stored.open(), &chain).unwrap();
