@@ -14,7 +14,8 @@ use crate::{Process, find_program, reserve_address};
 /// The user and group id of `nobody`. Tests that run as root use it for the server, which refuses to run as root.
 const NOBODY: u32 = 65_534;
 /// `fsync` protects only against a crash of the machine. The JIT compiler needs LLVM, which is not installed.
-const SETTINGS: &str = "listen_addresses = '127.0.0.1'\nssl = on\nfsync = off\njit = off\n";
+const SETTINGS: &str =
+    "listen_addresses = '127.0.0.1'\nssl = on\nfsync = off\njit = off\npassword_encryption = 'scram-sha-256'\n";
 const AUTHENTICATION: &str = "local all guarded scram-sha-256\nhost all guarded 127.0.0.1/32 scram-sha-256\n\
                               local all all trust\nhost all all 127.0.0.1/32 trust\n";
 
