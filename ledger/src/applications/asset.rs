@@ -1,5 +1,5 @@
-//! Assets: double-entry accounts that only their owners can debit, unless the administrators have allowed *controls*
-//! in the namespace: freezes, and transfers that the issuer orders.
+//! Assets: double-entry accounts that only their owners can debit, and those to whom they grant an allowance. The
+//! administrators can also allow *controls* in a namespace: freezes, and transfers that the issuer orders.
 //!
 //! In a namespace with [`Policy::Assets`](crate::policy::Policy::Assets), the key of each put is an [`InstructionId`]
 //! and its value an [`Instruction`]. Both stay for ever, so an id pays at most once, even if a client signs the payment
@@ -31,6 +31,7 @@ pub use self::guarded::{FoundInstruction, guards, instructions_in, issuer_guard}
 pub use self::posting::{Posting, PostingKind, StatementFilter, StatementLine};
 pub use self::status::{AccountStatus, FreezeScope};
 use crate::applications::policy::{Name, ORGANISATION_PREFIX, Owner, OwnerError};
+use crate::chain::level::Level;
 use crate::chain::membership::Membership;
 use crate::chain::operation::{Namespace, Operation};
 use crate::encoding::codec::{self, DecodeError};
@@ -173,10 +174,56 @@ pub enum AssetAction {
         /// The [`Balance::credit_limit`] of `from`.
         limit: Amount,
     },
+    /// Grants, replaces or revokes an allowance. The account's owner sends it.
+    Allow {
+        /// The account that the spender may pay from.
+        account: Account,
+        /// Who may draw.
+        spender: Owner,
+        /// `None` revokes the allowance.
+        grant: Option<Grant>,
+    },
+    /// A transfer that uses up a part of an allowance. The spender sends it, and owns its id.
+    Draw(Payment),
+}
+
+/// The terms of a new allowance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The most that all draws together may pay.
+    pub limit: Amount,
+    /// From this block time on, no draw is possible.
+    pub deadline: TimeMs,
+}
+
+/// The record of an allowance. It stays when it is used up or has expired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Allowance {
+    /// What may still be drawn, in the asset's smallest unit.
+    pub left: u128,
+    /// From this block time on, no draw is possible.
+    pub deadline: TimeMs,
+}
+
+impl From<Grant> for Allowance {
+    fn from(Grant { limit, deadline }: Grant) -> Self {
+        let left = limit.units().unsigned_abs();
+        Self { left, deadline }
+    }
 }
 
 impl AssetAction {
-    /// Whether the action exists only from protocol level 4 on. An intent cannot have such an action at any level.
+    /// The lowest protocol level that has the action.
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::Allow { .. } | Self::Draw(_) => Level::APPLICATIONS,
+            _ if self.needs_level_4() => Level::PAYMENTS,
+            _ => Level::POLICIES,
+        }
+    }
+
+    /// Whether the action needs protocol level 4 or a higher one. An intent cannot have such an action at any level.
     #[must_use]
     pub const fn needs_level_4(&self) -> bool {
         !matches!(
@@ -194,7 +241,7 @@ impl AssetAction {
     #[must_use]
     pub fn paid(&self) -> Option<(PostingKind, Payment)> {
         match self {
-            Self::Transfer(payment) => Some((PostingKind::Transfer, payment.clone())),
+            Self::Transfer(payment) | Self::Draw(payment) => Some((PostingKind::Transfer, payment.clone())),
             Self::Post { payment, .. } => Some((PostingKind::Post, payment.clone())),
             Self::Order(payment) => Some((PostingKind::Order, payment.clone())),
             Self::Refund { payment, .. } => Some((PostingKind::Refund, payment.clone())),
@@ -270,6 +317,8 @@ pub enum RecordKey {
     Nominee(Name),
     /// Holds the [`Amount`] of this payment that has been refunded, if any.
     Refunded(InstructionId),
+    /// Holds the [`Allowance`] on this account in this asset for this spender, if there is one.
+    Allowance(Account, Name, Owner),
 }
 
 impl RecordKey {
@@ -281,6 +330,8 @@ impl RecordKey {
     pub const HOLDS: &[u8] = &[2];
     /// The prefix of the keys of all statuses. The encoding of the [`Owner`] follows it.
     pub const STATUSES: &[u8] = &[3];
+    /// The prefix of the keys of all allowances. The encodings of the [`Account`] and the asset's name follow it.
+    pub const ALLOWANCES: &[u8] = &[7];
 }
 
 /// Decodes a key or a value of an assets namespace or its companion. [`codec::encode`] is the inverse.

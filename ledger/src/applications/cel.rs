@@ -34,6 +34,7 @@ mod pattern;
 mod program;
 mod scan;
 mod trace;
+mod transaction;
 mod value;
 
 pub use self::budget::Budget;

@@ -1,20 +1,25 @@
 //! Application rules: conditions in [CEL](crate::cel) that every put and delete of a namespace must satisfy.
 //!
 //! A rule can only refuse. It writes nothing, and reads only keys that its transaction names, so a transaction's locks
-//! still follow from its bytes. Execution and [`dry_run`] evaluate rules with the same code. Section 26 of `FORMAT.md` is
+//! still follow from its bytes. Execution and [`dry_run`] evaluate rules with the same code. Sections 26 and 30 of `FORMAT.md` are
 //! the specification.
 
+mod bindings;
 mod check;
 mod detail_text;
+mod index;
 mod preview;
 mod variables;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::check::{Checker, Mode, RuleState, Write, budget_of};
+pub(crate) use self::bindings::{Moment, RuleState, Setting};
+pub(crate) use self::check::{Checker, Mode, Target, Violation, Write, budget_of};
 pub use self::detail_text::DetailText;
-pub use self::preview::{DryRun, DryRunInput, Lookup, Read, Refusal, dry_run};
+pub use self::preview::{DryRun, DryRunInput, Lookup, Read, Refusal, dry_run, dry_run_with};
 use crate::applications::cel::Program;
+use crate::applications::policy::Policy;
+use crate::chain::level::Level;
 use crate::chain::operation::Namespace;
 use crate::encoding::codec::{self, DecodeError};
 use crate::encoding::limits::{MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_RULE_LIST_BYTES, MAX_RULE_MESSAGE_BYTES, MAX_RULES};
@@ -58,6 +63,61 @@ impl WriteKind {
     }
 }
 
+/// The values of `on` that protocol level 6 adds to those of [`WriteKind`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trigger {
+    /// A key of an owned namespace gets its first owner.
+    Claim,
+    /// Its owner is replaced.
+    HandOver,
+    /// The last operation of a transaction that has written a key with the rule's prefix has run.
+    Transaction,
+    /// An allowance is granted.
+    Allow,
+}
+
+impl Trigger {
+    /// Every trigger.
+    pub const ALL: &[Self] = &[Self::Claim, Self::HandOver, Self::Transaction, Self::Allow];
+
+    /// The trigger's bit in [`NamedRule::on`].
+    #[must_use]
+    pub const fn bit(self) -> u8 {
+        match self {
+            Self::Claim => 8,
+            Self::HandOver => 16,
+            Self::Transaction => 32,
+            Self::Allow => 64,
+        }
+    }
+
+    /// The name in a rule file, and the value of the variable `op`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Claim => "claim",
+            Self::HandOver => "hand-over",
+            Self::Transaction => "transaction",
+            Self::Allow => "allow",
+        }
+    }
+}
+
+/// The name and the bit of every value of [`NamedRule::on`].
+pub fn on_values() -> impl Iterator<Item = (&'static str, u8)> {
+    let writes = WriteKind::ALL.map(|kind| (kind.name(), kind.bit()));
+    writes
+        .into_iter()
+        .chain(Trigger::ALL.iter().map(|trigger| (trigger.name(), trigger.bit())))
+}
+
+/// `NAME`, if `namespace` is `NAME.owner`. If `NAME` has the policy `owned`, its rules check the puts into `namespace`.
+#[must_use]
+pub fn owned_namespace(namespace: &Namespace) -> Option<Namespace> {
+    Policy::base_of(namespace).filter(|base| Policy::Owned.companion(base).as_ref() == Some(namespace))
+}
+
 /// One rule, as the chain stores it. Its texts may contain control characters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedRule {
@@ -66,7 +126,7 @@ pub struct NamedRule {
     /// The rule applies to keys that start with these bytes. A bucket or the owner of a payment's id does not count.
     #[serde(with = "serde_bytes")]
     pub prefix: Vec<u8>,
-    /// The sum of the [bits](WriteKind::bit) of the writes that the rule applies to.
+    /// The sum of the [bits](on_values) of what the rule applies to.
     pub on: u8,
     /// The expression that must give `true`.
     pub check: String,
@@ -81,6 +141,17 @@ impl NamedRule {
         self.on & kind.bit() != 0
     }
 
+    /// Whether the rule has this value of `on`.
+    #[must_use]
+    pub const fn has_trigger(&self, trigger: Trigger) -> bool {
+        self.on & trigger.bit() != 0
+    }
+
+    /// The names of the rule's values of `on`.
+    pub fn on_names(&self) -> impl Iterator<Item = &'static str> {
+        on_values().filter(|(_, bit)| self.on & bit != 0).map(|(name, _)| name)
+    }
+
     /// Checks every field but `check`.
     fn validate(&self, earlier: &[Self]) -> Result<(), String> {
         if !is_rule_name(&self.name) {
@@ -89,8 +160,15 @@ impl NamedRule {
             ))
         } else if earlier.iter().any(|other| other.name == self.name) {
             Err("an earlier rule has the same name".to_owned())
-        } else if !(1..=7).contains(&self.on) {
-            Err("`on` must have one or more of create, update and delete".to_owned())
+        } else if !(1..=127).contains(&self.on) {
+            Err(
+                "`on` must have one or more of create, update, delete, claim, hand-over, transaction and allow"
+                    .to_owned(),
+            )
+        } else if self.has_trigger(Trigger::Transaction) && self.on != Trigger::Transaction.bit() {
+            Err("a rule on `transaction` can have no other value of `on`".to_owned())
+        } else if self.has_trigger(Trigger::Allow) && !self.prefix.is_empty() {
+            Err("a rule on `allow` can have no prefix, because the sender chooses the id".to_owned())
         } else {
             within("the prefix", self.prefix.len(), MAX_KEY_BYTES, "bytes")?;
             within("the message", self.message.len(), MAX_RULE_MESSAGE_BYTES, "bytes")
@@ -170,7 +248,12 @@ impl RuleList {
                 .map_err(|fault| error(Some(index), Some(fault.offset), fault.message))
         };
         let programs = self.0.iter().enumerate().map(compile).collect::<Result<_, _>>()?;
-        Ok(CompiledRules { list: self, programs })
+        let on = self.0.iter().fold(0, |on, rule| on | rule.on);
+        Ok(CompiledRules {
+            list: self,
+            programs,
+            on,
+        })
     }
 }
 
@@ -180,6 +263,8 @@ pub struct CompiledRules {
     list: RuleList,
     /// The check of each rule of `list`.
     programs: Vec<Program>,
+    /// The bits of all rules.
+    on: u8,
 }
 
 impl CompiledRules {
@@ -187,6 +272,24 @@ impl CompiledRules {
     #[must_use]
     pub const fn list(&self) -> &RuleList {
         &self.list
+    }
+
+    /// The lowest protocol level that accepts the list.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        let is_memo = |index| variables::NAMES.get(index) == Some(&"memo");
+        let is_new = |program: &Program| program.needs_level_6() || program.variables().any(is_memo);
+        if Trigger::ALL.iter().any(|trigger| self.has_trigger(*trigger)) || self.programs.iter().any(is_new) {
+            Level::APPLICATIONS
+        } else {
+            Level::RULES
+        }
+    }
+
+    /// Whether a rule has this value of `on`.
+    #[must_use]
+    pub const fn has_trigger(&self, trigger: Trigger) -> bool {
+        self.on & trigger.bit() != 0
     }
 
     /// Whether a check calls `get` or `raw`. Only then can a transaction have to declare reads.

@@ -9,14 +9,17 @@
 //! | `ring/NAME` | The [`Ring`] that the administrators have approved |
 //! | `shard/NAME` | The [`ShardRecord`] |
 //! | `transit/NAME` | The last batch of a move, until the target has confirmed it |
+//! | `discard/NAME/` | The buckets that the ledger has [given up](GiveUp), until their keys are deleted |
 
 mod bucket;
+mod give_up;
 mod moves;
 mod proof;
 mod record;
 mod ring;
 
 pub use self::bucket::{BUCKETS, Bucket, BucketSet, plain_key, stored_key};
+pub use self::give_up::{DiscardStep, GiveUp};
 pub use self::moves::{Batch, MoveKind, MoveStep};
 pub use self::proof::{SHARD_PROOF_VERSION, ShardProof, ShardProofError};
 pub use self::record::{Outgoing, SHARD_PREFIX, ShardRecord, Stage};

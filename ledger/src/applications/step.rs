@@ -14,7 +14,7 @@ use crate::applications::intent::{
 };
 use crate::applications::link::Link;
 use crate::applications::policy::Name;
-use crate::applications::shard::{MoveStep, ShardRecord};
+use crate::applications::shard::{DiscardStep, MoveStep, ShardRecord};
 use crate::chain::operation::Operation;
 use crate::chain::system::{delete, leading_put, put};
 use crate::encoding::codec;
@@ -59,6 +59,8 @@ pub enum Step {
     },
     /// Takes a turn in a move of buckets between two shards. It needs level 3.
     Move(Box<MoveStep>),
+    /// Deletes keys of buckets that the shard has given up. It needs level 6.
+    Discard(DiscardStep),
 }
 
 /// How a ledger learns the decision on an intent.
@@ -94,7 +96,7 @@ impl Step {
         match self {
             Self::Execute(signed) | Self::Prepare(signed) | Self::Refuse(signed, _) => Some(&signed.intent),
             Self::Decide { intent, .. } | Self::Finish { intent, .. } => Some(intent),
-            Self::Advance(..) | Self::Move(_) => None,
+            Self::Advance(..) | Self::Move(_) | Self::Discard(_) => None,
         }
     }
 
@@ -133,6 +135,7 @@ impl Step {
             Self::Finish { .. } if self.applies_legs() => "commit",
             Self::Finish { .. } => "roll_back",
             Self::Move(step) => step.kind.name(),
+            Self::Discard(_) => "discard",
         }
     }
 
@@ -188,6 +191,7 @@ impl Step {
                 operations.extend(locks(intent).map(delete));
             }
             Self::Move(step) => operations.push(put(ShardRecord::key(&step.namespace), codec::encode(&step.record))),
+            Self::Discard(step) => operations.push(step.effect()),
         }
         if let Some(intent) = self.intent().filter(|_| self.applies_legs()) {
             operations.extend(intent.operations_on(network).cloned());
@@ -200,6 +204,7 @@ impl Step {
         let subject = match self {
             Self::Advance(link, _) => link.network.to_string(),
             Self::Move(step) => format!("move/{}", step.namespace),
+            Self::Discard(step) => format!("discard/{}", step.namespace),
             Self::Execute(signed) | Self::Prepare(signed) | Self::Refuse(signed, _) => signed.intent.id().to_string(),
             Self::Decide { intent, .. } | Self::Finish { intent, .. } => intent.id().to_string(),
         };

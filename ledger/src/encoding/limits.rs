@@ -122,8 +122,13 @@ pub const MAX_RULE_LIST_BYTES: usize = 32 * 1024;
 pub const MAX_RULE_MESSAGE_BYTES: usize = 256;
 /// The evaluation steps that the rules of any transaction may take.
 pub const RULE_BASE_STEPS: u64 = 1_000;
+/// What replaces [`RULE_BASE_STEPS`] from protocol level 6 on.
+pub const LEVEL_6_RULE_BASE_STEPS: u64 = 4_000;
 /// The further steps for each byte of the transaction's keys and put values.
 pub const RULE_STEPS_PER_BYTE: u64 = 4;
+
+/// The most buckets that one discard step declares empty. Each costs two seeks, even if the step fails.
+pub const MAX_DISCARD_BUCKETS: usize = 128;
 
 /// The maximum number of witnesses in a policy, and of entries in a file of cosignatures.
 pub const MAX_WITNESSES: usize = 32;

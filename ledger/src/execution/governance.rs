@@ -19,7 +19,6 @@ mod request;
 mod upgrades;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +27,7 @@ pub use self::request::{Approved, GovernanceAction, GovernanceRequest, REQUEST_P
 pub(crate) use self::upgrades::is_unapproved_upgrade;
 pub use self::upgrades::{UpgradeVerdict, may_be_upgrade};
 use crate::applications::policy::Policy;
+pub use crate::chain::level::Level;
 use crate::chain::membership::Membership;
 use crate::chain::operation::{Namespace, Operation};
 #[cfg(feature = "store")]
@@ -36,33 +36,6 @@ pub use crate::chain::system::{SYSTEM_NAMESPACE, policy_key, system_namespace};
 
 /// The start of the key of every upgrade.
 pub(crate) const LEVEL_PREFIX: &str = "level/";
-
-/// The version of the rules by which a chain is executed. It only rises.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Level(pub u32);
-
-impl Level {
-    /// The level of a chain that was never upgraded.
-    pub const INITIAL: Self = Self(0);
-    /// Adds governance requests, namespace policies and assets.
-    pub const POLICIES: Self = Self(1);
-    /// Adds links between ledgers, and intents.
-    pub const LINKS: Self = Self(2);
-    /// Adds sharded namespaces.
-    pub const SHARDS: Self = Self(3);
-    /// Adds freezes, ordered transfers, closed accounts, refunds and the change of an issuer.
-    pub const PAYMENTS: Self = Self(4);
-    /// Adds application rules.
-    pub const RULES: Self = Self(5);
-    /// The highest level that [`execute_governed`](crate::execute::execute_governed) implements.
-    pub const HIGHEST: Self = Self::RULES;
-}
-
-impl fmt::Display for Level {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 /// The level and the policies that are in force for a block.
 #[derive(Clone, Debug, PartialEq, Eq)]

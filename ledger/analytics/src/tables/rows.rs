@@ -340,7 +340,7 @@ fn plain_key_cells<'a>(operation: &'a Operation, before: &ChainContext, step: Op
         Binary(key),
         Cell::if_text(key),
         bucket.map_or(Null, |bucket| Number(bucket.number().into())),
-        Flag(is_sharded && matches!(step, Some(Step::Move(_)))),
+        Flag(is_sharded && matches!(step, Some(Step::Move(_) | Step::Discard(_)))),
     ]
 }
 

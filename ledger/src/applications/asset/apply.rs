@@ -5,8 +5,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{
-    Account, AccountStatus, Amount, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, OpenHold,
-    Payment,
+    Account, AccountStatus, Allowance, Amount, AssetAction, AssetDefinition, Balance, Instruction, InstructionId,
+    OpenHold, Payment,
 };
 use crate::applications::policy::{Detail, Owner, ensure};
 use crate::encoding::codec;
@@ -15,22 +15,25 @@ use crate::encoding::codec;
 type Record = Option<Vec<u8>>;
 
 impl Instruction {
-    /// The owner under whose ids the instruction must be given. `None` if that depends on the state: for a void, and
+    /// The owner under whose ids the instruction must be given. `None` if that depends on the state: for a void, a draw, and
     /// for the actions that only the current issuer may send.
     #[must_use]
     pub const fn acting_owner(&self) -> Option<&Owner> {
         match &self.action {
             AssetAction::Define(definition) => Some(&definition.issuer.owner),
-            AssetAction::Open(account) | AssetAction::Close(account) | AssetAction::TakeOver { to: account, .. } => {
-                Some(&account.owner)
-            }
+            AssetAction::Open(account)
+            | AssetAction::Allow { account, .. }
+            | AssetAction::Close(account)
+            | AssetAction::TakeOver { to: account, .. } => Some(&account.owner),
             AssetAction::Transfer(payment)
             | AssetAction::Hold { payment, .. }
             | AssetAction::Refund { payment, .. } => Some(&payment.from.owner),
             AssetAction::Post { payment, .. } => Some(&payment.to.owner),
-            AssetAction::Void { .. } | AssetAction::Freeze(..) | AssetAction::Order(_) | AssetAction::Nominate(_) => {
-                None
-            }
+            AssetAction::Void { .. }
+            | AssetAction::Freeze(..)
+            | AssetAction::Order(_)
+            | AssetAction::Nominate(_)
+            | AssetAction::Draw(_) => None,
         }
     }
 
@@ -82,6 +85,24 @@ impl Instruction {
                     Detail::NotOwner,
                 )?;
                 adjust(payer, open.payment.amount.units(), negative(open.payment.amount))
+            }
+            (AssetAction::Allow { grant, .. }, [allowance, account, status]) => {
+                if let Some(grant) = grant {
+                    check_open(account, status)?;
+                    check_active(status)?;
+                    ensure(time < grant.deadline, Detail::DeadlinePassed)?;
+                }
+                *allowance = grant.map(|grant| codec::encode(&Allowance::from(grant)));
+                Ok(())
+            }
+            (AssetAction::Draw(payment), [from, to, allowance, statuses @ ..]) => {
+                let Allowance { left, deadline } = optional(allowance)?.ok_or(Detail::NoAllowance)?;
+                ensure(time < deadline, Detail::DeadlinePassed)?;
+                let left = left
+                    .checked_sub(payment.amount.units().unsigned_abs())
+                    .ok_or(Detail::ExceedsAllowance)?;
+                *allowance = Some(codec::encode(&Allowance { left, deadline }));
+                transfer(payment, from, to, statuses)
             }
             (_, records) => self.apply_level_4(id, records),
         }
@@ -155,7 +176,9 @@ impl Instruction {
     /// The amount of the stored instruction `original`, if `refund` pays it back.
     fn refundable(&self, refund: &Payment, original: &Record) -> Result<Amount, Detail> {
         let original: Self = optional(original)?.ok_or(Detail::UnknownPayment)?;
-        let (AssetAction::Transfer(payment) | AssetAction::Post { payment, .. }) = original.action else {
+        let (AssetAction::Transfer(payment) | AssetAction::Draw(payment) | AssetAction::Post { payment, .. }) =
+            original.action
+        else {
             return Err(Detail::UnknownPayment);
         };
         let is_reversed = original.asset == self.asset && payment.from == refund.to && payment.to == refund.from;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AccountStatus, Amount, AssetAction, Balance, Instruction, InstructionId, OpenHold};
+use super::{AccountStatus, Allowance, Amount, AssetAction, Balance, Instruction, InstructionId, OpenHold};
 use crate::applications::policy::Name;
 use crate::encoding::codec;
 
@@ -18,7 +18,7 @@ pub(crate) enum RecordChange {
     Balance(BalanceChange),
 }
 
-/// The change of one account, or of a payment's refunded amount. It is opaque, and applied with [`RunningBalance::apply`].
+/// The change of an account, an allowance or a refunded amount. It is opaque, and applied with [`RunningBalance::apply`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalanceChange(Step);
 
@@ -39,6 +39,10 @@ enum Step {
     TakeOver(i128, Option<Amount>),
     /// Adds to a payment's refunded amount.
     Refund(Amount),
+    /// Replaces an allowance.
+    Grant(Allowance),
+    /// Lowers an allowance.
+    Draw(Amount),
 }
 
 /// An account's balance as its changes give it. It keeps the amount of each open hold, which a release does not state.
@@ -48,6 +52,8 @@ pub struct RunningBalance {
     holds: BTreeMap<Name, i128>,
     /// The sum so far, if the record is a refunded amount and not an account.
     refunded: i128,
+    /// The record, if it is an allowance.
+    allowance: Option<Allowance>,
 }
 
 impl RunningBalance {
@@ -66,6 +72,14 @@ impl RunningBalance {
             Step::Refund(amount) => {
                 self.refunded = self.refunded.saturating_add(amount.units());
                 return codec::encode(&self.refunded.cast_unsigned());
+            }
+            Step::Grant(allowance) => return codec::encode(self.allowance.insert(allowance)),
+            Step::Draw(amount) => {
+                let Some(allowance) = &mut self.allowance else {
+                    return Vec::new();
+                };
+                allowance.left = allowance.left.saturating_sub(amount.units().unsigned_abs());
+                return codec::encode(allowance);
             }
             Step::Credit(amount) => (amount.units(), 0),
             Step::Debit(amount) => (amount.units().saturating_neg(), 0),
@@ -127,6 +141,12 @@ impl Instruction {
             AssetAction::Freeze(_, scope) => vec![set(scope.map(AccountStatus::from))],
             AssetAction::Close(_) => vec![set(Some(AccountStatus::Closed))],
             AssetAction::Refund { payment, .. } => [Step::Debit, Step::Credit, Step::Refund]
+                .map(|step| account(step(payment.amount)))
+                .into(),
+            AssetAction::Allow { grant, .. } => {
+                vec![grant.map_or(RecordChange::Remove, |grant| account(Step::Grant(grant.into())))]
+            }
+            AssetAction::Draw(payment) => [Step::Debit, Step::Credit, Step::Draw]
                 .map(|step| account(step(payment.amount)))
                 .into(),
             AssetAction::Nominate(nominee) => vec![set(nominee.as_ref())],

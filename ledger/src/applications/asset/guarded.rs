@@ -13,7 +13,7 @@ use std::fmt;
 use super::{
     Account, AssetAction, AssetDefinition, FreezeScope, Instruction, InstructionId, Payment, RecordKey, decode,
 };
-use crate::applications::policy::{Name, Policy};
+use crate::applications::policy::{Name, Owner, Policy};
 use crate::chain::operation::{Condition, Namespace, Operation};
 use crate::chain::system::{SYSTEM_NAMESPACE, policy_key, system_namespace};
 use crate::encoding::codec;
@@ -174,6 +174,13 @@ impl fmt::Display for FoundInstruction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let asset = self.instruction.asset.quoted();
         let issuer = self.issuer();
+        let party = |owner: &Owner| {
+            Account {
+                owner: owner.clone(),
+                label: None,
+            }
+            .quoted()
+        };
         match &self.instruction.action {
             AssetAction::Define(AssetDefinition { decimals, cap, .. }) => {
                 write!(f, "definition of {asset} with {} decimal places", decimals.places())?;
@@ -217,6 +224,23 @@ impl fmt::Display for FoundInstruction {
             AssetAction::Nominate(Some(account)) => {
                 write!(f, "nomination of {} as the issuer of {asset}", account.quoted())?;
             }
+            AssetAction::Allow {
+                account,
+                spender,
+                grant,
+            } => {
+                match grant {
+                    Some(grant) => write!(f, "allowance of {}", self.amount_text(grant.limit.units()))?,
+                    None => write!(f, "revocation of the allowance in {asset}")?,
+                }
+                write!(f, " for {} on the account {}", party(spender), account.quoted())?;
+            }
+            AssetAction::Draw(payment) => write!(
+                f,
+                "payment of {}, drawn by {}",
+                self.payment_text(payment),
+                party(&self.id.owner)
+            )?,
             AssetAction::Nominate(None) => write!(f, "withdrawal of the nomination of an issuer of {asset}")?,
             AssetAction::TakeOver { from, to, issued, .. } => {
                 let (from, to) = (from.quoted(), to.quoted());

@@ -2,7 +2,7 @@
 //! [`Instruction::record_keys`], and then those of [`Instruction::level_4_reads`].
 
 use super::{Account, AssetAction, Instruction, InstructionId, Payment, RecordKey};
-use crate::applications::policy::Name;
+use crate::applications::policy::{Name, Owner};
 use crate::chain::operation::Namespace;
 use crate::chain::state::StateKey;
 use crate::chain::system::controls_key;
@@ -13,6 +13,8 @@ impl Instruction {
     pub(crate) fn record_keys(&self, id: &InstructionId) -> (Vec<RecordKey>, Option<RecordKey>) {
         let asset = || RecordKey::Asset(self.asset.clone());
         let account = |account: &Account| RecordKey::Account(account.clone(), self.asset.clone());
+        let allowance =
+            |payer: &Account, spender: &Owner| RecordKey::Allowance(payer.clone(), self.asset.clone(), spender.clone());
         let hold_of = |payer: &Account, hold: &Name| {
             let (owner, id) = (payer.owner.clone(), hold.clone());
             RecordKey::Hold(InstructionId { owner, id })
@@ -51,6 +53,14 @@ impl Instruction {
                 );
                 (vec![account(from), account(to), issuer, nominee], None)
             }
+            AssetAction::Allow {
+                account: payer,
+                spender,
+                ..
+            } => (vec![allowance(payer, spender)], Some(account(payer))),
+            AssetAction::Draw(Payment { from, to, .. }) => {
+                (vec![account(from), account(to), allowance(from, &id.owner)], None)
+            }
         }
     }
 
@@ -62,7 +72,11 @@ impl Instruction {
         let issuer = || record(RecordKey::Issuer(self.asset.clone()));
         match &self.action {
             AssetAction::Define(_) | AssetAction::Open(_) | AssetAction::Close(_) => Vec::new(),
-            AssetAction::Transfer(payment) | AssetAction::Hold { payment, .. } | AssetAction::Post { payment, .. } => {
+            AssetAction::Allow { account, .. } => vec![status(account)],
+            AssetAction::Transfer(payment)
+            | AssetAction::Draw(payment)
+            | AssetAction::Hold { payment, .. }
+            | AssetAction::Post { payment, .. } => {
                 vec![status(&payment.from), status(&payment.to)]
             }
             AssetAction::Void { from: account, .. } | AssetAction::Nominate(Some(account)) => {
@@ -85,7 +99,7 @@ impl Instruction {
     pub(crate) const fn blocking_records(&self) -> &'static [usize] {
         match self.action {
             // No intent can delay these.
-            AssetAction::Freeze(..) | AssetAction::Nominate(_) => &[],
+            AssetAction::Freeze(..) | AssetAction::Nominate(_) | AssetAction::Allow { .. } => &[],
             // A prepared payment commits whatever the status is, so it would reach the closed account.
             AssetAction::Close(_) => &[1],
             // Ending a hold only makes funds available to its payer, so no prepared intent can fail because of it. If it
@@ -94,6 +108,7 @@ impl Instruction {
             AssetAction::Void { .. } | AssetAction::Open(_) => &[0],
             AssetAction::Define(_)
             | AssetAction::Transfer(_)
+            | AssetAction::Draw(_)
             | AssetAction::Hold { .. }
             | AssetAction::Order(_)
             | AssetAction::Refund { .. }

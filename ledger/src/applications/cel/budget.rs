@@ -11,13 +11,27 @@ const BYTES_PER_STEP: u64 = 16;
 pub struct Budget {
     limit: u64,
     left: u64,
+    /// Whether patterns are charged by their size at protocol level 6.
+    pub(super) is_level_6: bool,
 }
 
 impl Budget {
     /// A budget of `steps`, or of 2^26 if that is less.
     pub fn new(steps: u64) -> Self {
         let limit = steps.min(MAX_STEPS);
-        Self { limit, left: limit }
+        Self {
+            limit,
+            left: limit,
+            is_level_6: false,
+        }
+    }
+
+    /// Like [`Self::new`], with the cheaper patterns of protocol level 6.
+    pub fn at_level_6(steps: u64) -> Self {
+        Self {
+            is_level_6: true,
+            ..Self::new(steps)
+        }
     }
 
     /// The steps charged so far. Once a charge has failed, this equals the limit.

@@ -8,6 +8,7 @@ use super::host::{Host, Inputs};
 use super::pattern::{Pattern, State};
 use super::program::{Kind, Macro, Node, NodeId, Program};
 use super::trace::{Part, Trace};
+use super::transaction;
 use super::value::Value;
 
 /// Evaluates the rules of one operation. They share its inputs, so they must be compiled with the same variables.
@@ -124,6 +125,8 @@ impl<'a> Evaluator<'a> {
                 let operands = [self.eval(namespace)?, self.eval(key)?];
                 self.inputs.read(form, operands, &mut self.heap, self.budget)
             }
+            Kind::Changes(operands) => self.ask_host(operands, transaction::changes)?,
+            Kind::Paid(operands) => self.ask_host(operands, transaction::paid)?,
             Kind::Matches(text, ref pattern) => self.eval(text).map(|text| self.matches(text, pattern))?,
             Kind::Logic(deciding, operands) => return self.decide(deciding, operands, Self::condition),
             Kind::Conditional([condition, then, otherwise]) => {
@@ -133,6 +136,23 @@ impl<'a> Evaluator<'a> {
             Kind::Macro(which, operands) => return self.run_macro(id, which, operands),
         };
         result.or_else(|fault| self.fail(id, fault))
+    }
+
+    /// Evaluates the operands, charges their weights, and calls `function`.
+    #[inline(never)]
+    fn ask_host<const N: usize>(
+        &mut self,
+        operands: [NodeId; N],
+        function: impl FnOnce([Cell; N], &mut dyn Host, &mut Heap<'_>, &mut Budget) -> Result<Cell, Fault>,
+    ) -> Evaluated<Result<Cell, Fault>> {
+        let mut cells = [Cell::Null; N];
+        for (cell, operand) in cells.iter_mut().zip(operands) {
+            *cell = self.eval(operand)?;
+        }
+        let charged = self
+            .budget
+            .charge(cells.iter().map(|cell| self.heap.weight(*cell)).sum());
+        Ok(charged.and_then(|()| function(cells, self.inputs.host, &mut self.heap, self.budget)))
     }
 
     fn condition(&mut self, id: NodeId) -> Evaluated<bool> {
@@ -166,7 +186,7 @@ impl<'a> Evaluator<'a> {
         let Cell::String(text) = text else {
             return Err(text.is_not("a string"));
         };
-        self.budget.charge(pattern.cost(text.len()))?;
+        self.budget.charge(pattern.cost(text.len(), self.budget.is_level_6))?;
         Ok(Cell::bool(
             pattern.is_match(self.heap.string(text), &mut self.pattern_states),
         ))

@@ -3,6 +3,8 @@
 use std::cmp::Ordering;
 use std::fmt::Write;
 
+use sha2::{Digest as _, Sha256};
+
 use super::budget::Budget;
 use super::date;
 use super::decimal::Decimal;
@@ -53,8 +55,58 @@ pub(super) fn unary(function: Unary, a: Cell, heap: &mut Heap<'_>, budget: &mut 
             _ => return Err(Fault::Invalid("the string is not a bool")),
         },
         (Unary::UnixMs, Cell::String(text)) => Cell::Int(date::unix_ms(heap.utf8(text)).ok_or(BAD_DATE)?),
-        (Unary::Bytes | Unary::Bool | Unary::UnixMs, _) => return Err(a.is_not("a string")),
+        (Unary::LowerAscii | Unary::UpperAscii, Cell::String(text)) => {
+            let changed = match function {
+                Unary::LowerAscii => heap.string(text).to_ascii_lowercase(),
+                _ => heap.string(text).to_ascii_uppercase(),
+            };
+            Cell::String(heap.pool.add_string(&changed))
+        }
+        (Unary::Bytes | Unary::Bool | Unary::UnixMs | Unary::LowerAscii | Unary::UpperAscii, _) => {
+            return Err(a.is_not("a string"));
+        }
+        (Unary::Sha256, _) => sha256(a, heap, budget)?,
+        (Unary::Sum, Cell::List(items)) => sum(items, heap, budget)?,
+        (Unary::Distinct, Cell::List(items)) => distinct(items, heap, budget)?,
+        (Unary::Sum | Unary::Distinct, _) => return Err(a.is_not("a list")),
     })
+}
+
+#[inline(never)]
+fn sha256(a: Cell, heap: &mut Heap<'_>, budget: &mut Budget) -> Computed {
+    let bytes = heap.string_or_bytes(a).ok_or(a.is_not("a string or bytes"))?;
+    budget.charge(u64::try_from(bytes.len() / 4).unwrap_or(u64::MAX).saturating_add(32))?;
+    let hash = hex::encode(Sha256::digest(bytes));
+    Ok(Cell::String(heap.pool.add_string(&hash)))
+}
+
+#[inline(never)]
+fn sum(items: Span, heap: &mut Heap<'_>, budget: &mut Budget) -> Computed {
+    budget.charge(heap.weight(Cell::List(items)))?;
+    items.range().try_fold(Cell::Int(0), |total, index| {
+        compute(Binary::Add, total, heap.item(index), heap, budget)
+    })
+}
+
+#[inline(never)]
+fn distinct(items: Span, heap: &mut Heap<'_>, budget: &mut Budget) -> Computed {
+    let bits = usize::BITS.saturating_sub(items.len().leading_zeros());
+    budget.charge(heap.weight(Cell::List(items)).saturating_mul(bits.into()))?;
+    if let Some(other) = heap
+        .items(items)
+        .iter()
+        .find(|item| heap.order(**item, **item).is_none())
+    {
+        return Err(other.is_not("a bool, number, string or bytes in the list"));
+    }
+    let mut kept = Vec::from_iter(heap.items(items).iter().copied().enumerate());
+    // The sort is stable, so the first of equal items stays.
+    kept.sort_by(|(_, a), (_, b)| heap.key_order(*a, *b));
+    kept.dedup_by(|(_, a), (_, b)| heap.equal(*a, *b));
+    kept.sort_unstable_by_key(|(index, _)| *index);
+    let start = heap.pending.len();
+    heap.pending.extend(kept.into_iter().map(|(_, item)| item));
+    heap.finish_list(start)
 }
 
 fn size(a: Cell, heap: &Heap<'_>) -> Result<usize, Fault> {
@@ -110,6 +162,13 @@ pub(super) fn binary(function: Binary, a: Cell, b: Cell, heap: &mut Heap<'_>, bu
         Index => heap.weight(b),
         Subtract | Multiply | Divide | Remainder => 0,
     })?;
+    compute(function, a, b, heap, budget)
+}
+
+/// [`binary`], once the operands are paid for.
+#[inline(always)]
+fn compute(function: Binary, a: Cell, b: Cell, heap: &mut Heap<'_>, budget: &mut Budget) -> Computed {
+    use Binary::*;
     let mismatch = || Fault::Operands(a.type_of(), b.type_of());
     let ordered = |test: fn(Ordering) -> bool| heap.order(a, b).map(test).map(Cell::bool).ok_or_else(mismatch);
     let truth = |value| Ok(Cell::bool(value));

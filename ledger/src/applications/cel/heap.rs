@@ -179,6 +179,14 @@ impl Heap<'_> {
         &self.pool_of(text).bytes[text.range()]
     }
 
+    pub(super) fn string_or_bytes(&self, cell: Cell) -> Option<&[u8]> {
+        match cell {
+            Cell::String(text) => Some(self.utf8(text)),
+            Cell::Bytes(text) => Some(self.bytes(text)),
+            _ => None,
+        }
+    }
+
     pub(super) fn items(&self, items: Span) -> &[Cell] {
         &self.cells[items.range()]
     }
@@ -339,7 +347,7 @@ impl Heap<'_> {
     }
 
     #[inline(always)]
-    fn key_order(&self, a: Cell, b: Cell) -> Ordering {
+    pub(super) fn key_order(&self, a: Cell, b: Cell) -> Ordering {
         match (a, b) {
             (Cell::String(a), Cell::String(b)) => self.utf8(a).cmp(self.utf8(b)),
             _ => self.order(a, b).unwrap_or_else(|| a.type_of().cmp(&b.type_of())),

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::btree_map::{BTreeMap, Entry};
+use std::ops::Range;
 
 use super::budget::{Budget, steps_for};
 use super::error::Fault;
@@ -18,8 +19,28 @@ pub trait Host {
     /// Finds the value of a key without loading it, or `None` if it is absent. Every `get` and `raw` calls this.
     fn locate(&mut self, namespace: &str, key: &[u8]) -> Result<Option<Stored>, ReadError>;
 
-    /// The bytes of a value that has been charged for. An evaluator asks at most twice: as JSON and as bytes.
+    /// The bytes of a value that has been charged for.
     fn load(&mut self, id: usize) -> Result<&[u8], ReadError>;
+
+    /// For `changes`: the numbers of the keys with this prefix that the transaction writes, in key order.
+    fn changes(&mut self, _namespace: &str, _prefix: &[u8]) -> Result<Range<usize>, ReadError> {
+        Err(ReadError::Invalid("only a rule can call `changes`"))
+    }
+
+    /// The key with one of those numbers, and its values before and after the transaction.
+    fn change(&mut self, _number: usize) -> Result<(&[u8], [Option<Stored>; 2]), ReadError> {
+        Err(ReadError::Fatal)
+    }
+
+    /// For `paid`: the numbers of the transaction's instructions with this id.
+    fn instructions(&mut self, _namespace: &str, _id: &str) -> Result<Range<usize>, ReadError> {
+        Err(ReadError::Invalid("only a rule can call `paid`"))
+    }
+
+    /// The amount of `asset` that the instruction with one of those numbers transfers to this account.
+    fn paid(&self, _number: usize, _asset: &str, _owner: &str, _label: Option<&str>) -> u128 {
+        0
+    }
 }
 
 /// A stored or new value that may not be loaded yet.
@@ -89,7 +110,7 @@ type Input = Result<Cell, Fault>;
 
 /// A host, and what it has given so far. Errors are kept too, because only the first use pays for the work.
 pub(super) struct Inputs<'a> {
-    host: &'a mut dyn Host,
+    pub(super) host: &'a mut dyn Host,
     variables: Vec<Option<Input>>,
     /// The values that have been charged for, by id, as JSON and as bytes.
     stored: BTreeMap<usize, [Option<Input>; 2]>,
@@ -137,11 +158,9 @@ impl<'a> Inputs<'a> {
         let Cell::String(namespace) = namespace else {
             return Err(namespace.is_not("a string as the namespace"));
         };
-        let key = match key {
-            Cell::String(text) => heap.utf8(text),
-            Cell::Bytes(text) => heap.bytes(text),
-            _ => return Err(key.is_not("a string or bytes as the key")),
-        };
+        let key = heap
+            .string_or_bytes(key)
+            .ok_or(key.is_not("a string or bytes as the key"))?;
         let stored = self.host.locate(heap.string(namespace), key)?;
         self.stored(stored, form, heap, budget)
     }
@@ -162,7 +181,7 @@ impl<'a> Inputs<'a> {
     }
 }
 
-fn read_json(bytes: &[u8], heap: &mut Heap<'_>, budget: &mut Budget) -> Input {
+pub(super) fn read_json(bytes: &[u8], heap: &mut Heap<'_>, budget: &mut Budget) -> Input {
     budget.charge(json::cost(bytes))?;
     match json::read(bytes, heap).map_err(Fault::Json)? {
         Cell::Null => Err(Fault::Invalid(

@@ -372,6 +372,13 @@ impl<'a> Parser<'a> {
             ("bytes", false, &[a]) => Kind::Unary(Unary::Bytes, a),
             ("bool", false, &[a]) => Kind::Unary(Unary::Bool, a),
             ("unix_ms", false, &[a]) => Kind::Unary(Unary::UnixMs, a),
+            ("sha256", false, &[a]) => Kind::Unary(Unary::Sha256, a),
+            ("sum", true, &[a]) => Kind::Unary(Unary::Sum, a),
+            ("distinct", true, &[a]) => Kind::Unary(Unary::Distinct, a),
+            ("lowerAscii", true, &[a]) => Kind::Unary(Unary::LowerAscii, a),
+            ("upperAscii", true, &[a]) => Kind::Unary(Unary::UpperAscii, a),
+            ("changes", false, &[a, b]) => Kind::Changes([a, b]),
+            ("paid", false, &[a, b, c, d]) => Kind::Paid([a, b, c, d]),
             ("has", false, &[a]) if let Kind::Select(map, field) = a.of(&self.nodes).kind => Kind::Has(map, field),
             ("get", false, &[a, b]) => Kind::Read(Form::Json, [a, b]),
             ("raw", false, &[a, b]) => Kind::Read(Form::Bytes, [a, b]),
@@ -414,7 +421,13 @@ fn usage(name: &str) -> String {
         "timestamp" | "duration" => {
             return format!("there is no `{name}`; use milliseconds, and unix_ms('2030-01-31')");
         }
-        "size" | "type" | "dyn" | "int" | "decimal" | "string" | "bytes" | "bool" | "unix_ms" => ("", "value"),
+        "size" | "type" | "dyn" | "int" | "decimal" | "string" | "bytes" | "bool" | "unix_ms" | "sha256" => {
+            ("", "value")
+        }
+        "sum" | "distinct" => ("list.", ""),
+        "lowerAscii" | "upperAscii" => ("text.", ""),
+        "changes" => ("", "namespace, prefix"),
+        "paid" => ("", "namespace, asset, to, id"),
         "has" => ("", "value.field"),
         "get" | "raw" => ("", "namespace, key"),
         "contains" | "startsWith" | "endsWith" | "split" | "matches" => ("text.", "'...'"),

@@ -28,8 +28,12 @@ pub(super) struct Pattern {
     states: Vec<State>,
     copies: Vec<Copies>,
     classes: Vec<Class>,
-    /// The size that `FORMAT.md` defines. The automaton has at most twice as many states.
+    /// The size that `FORMAT.md` defines for level 6. The automaton has at most twice as many states.
     size: usize,
+    /// The size at level 5, which is never smaller.
+    level_5_size: usize,
+    /// Whether a group opens with `(?:`.
+    has_marked_group: bool,
 }
 
 /// Before `Pattern::states[at]` come `count` states, each a copy of the one that is `back` places before it.
@@ -100,9 +104,14 @@ impl Class {
 )]
 impl Pattern {
     /// The steps that a search in `bytes` bytes costs.
-    pub(super) fn cost(&self, bytes: usize) -> u64 {
-        let visits = self.size.max(MIN_CHARGED_SIZE).saturating_mul(bytes.saturating_add(1));
+    pub(super) fn cost(&self, bytes: usize, is_level_6: bool) -> u64 {
+        let size = if is_level_6 { self.size } else { self.level_5_size };
+        let visits = size.max(MIN_CHARGED_SIZE).saturating_mul(bytes.saturating_add(1));
         u64::try_from(visits / VISITS_PER_STEP).unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn needs_level_6(&self) -> bool {
+        self.has_marked_group || self.level_5_size > compiler::MAX_SIZE
     }
 
     /// Whether some part of `text` matches. `states` is a buffer that the caller keeps to save allocations.

@@ -16,6 +16,26 @@ impl Program {
     pub fn reads(&self) -> bool {
         self.nodes.iter().any(|node| matches!(node.kind, Kind::Read(..)))
     }
+
+    /// Whether the expression has a function or a pattern that protocol level 5 lacks.
+    pub(crate) fn needs_level_6(&self) -> bool {
+        use Unary::{Distinct, LowerAscii, Sha256, Sum, UpperAscii};
+        self.nodes.iter().any(|node| match &node.kind {
+            Kind::Changes(_) | Kind::Paid(_) | Kind::Unary(Sha256 | Sum | Distinct | LowerAscii | UpperAscii, _) => {
+                true
+            }
+            Kind::Matches(_, pattern) => pattern.needs_level_6(),
+            _ => false,
+        })
+    }
+
+    /// The indexes of the host's variables that the expression names.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = usize> {
+        self.nodes.iter().filter_map(|node| match node.kind {
+            Kind::Variable(index) => Some(index),
+            _ => None,
+        })
+    }
 }
 
 /// The position of a node in its program. Each node takes at least one byte of the source.
@@ -70,6 +90,10 @@ pub(super) enum Kind {
     Matches(NodeId, Box<Pattern>),
     /// `get` or `raw`, with the namespace and the key.
     Read(Form, [NodeId; 2]),
+    /// The namespace and the prefix.
+    Changes([NodeId; 2]),
+    /// The namespace, the asset, the payee and the id.
+    Paid([NodeId; 4]),
 }
 
 /// The operators and functions with one operand.
@@ -86,6 +110,11 @@ pub(super) enum Unary {
     Bytes,
     Bool,
     UnixMs,
+    Sha256,
+    Sum,
+    Distinct,
+    LowerAscii,
+    UpperAscii,
 }
 
 /// The operators and functions that always evaluate two operands.

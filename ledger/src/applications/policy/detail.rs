@@ -145,6 +145,12 @@ pub enum Detail {
     RuleFailed,
     #[error("a rule reads a key that the transaction does not name; add a require for that key")]
     UndeclaredRead,
+    #[error("the spender has no allowance on the payer's account")]
+    NoAllowance,
+    #[error("the amount is more than is left of the allowance")]
+    ExceedsAllowance,
+    #[error("the namespace has no rule on `allow`, so it has no allowances")]
+    AllowancesOff,
 }
 
 impl Detail {
@@ -216,6 +222,9 @@ impl Detail {
             Self::IssuerMismatch => "issuer_mismatch",
             Self::RuleFailed => "rule_failed",
             Self::UndeclaredRead => "undeclared_read",
+            Self::NoAllowance => "no_allowance",
+            Self::ExceedsAllowance => "exceeds_allowance",
+            Self::AllowancesOff => "allowances_off",
         }
     }
 

@@ -1,35 +1,30 @@
-//! The evaluation of a namespace's rules for one write. Execution and the dry run differ only in their [`RuleState`].
+//! Which rules run for a write and at the end of a transaction, and their evaluation. Execution and the dry run differ
+//! only in their [`RuleState`].
 
-use std::borrow::Cow;
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 
-use quipu_crypto::id::TimeMs;
-
-use super::{CompiledRules, NamedRule, WriteKind, variables};
-use crate::applications::asset::{self, InstructionId};
-use crate::applications::cel::{self, Binding, Budget, ErrorKind, Evaluator, Host, Part, ReadError, Stored, Value};
+use super::bindings::{Bindings, RuleState, Setting, Subject};
+use super::index::TransactionIndex;
+use super::{CompiledRules, NamedRule, Trigger, WriteKind, variables};
+use crate::applications::asset::{self, AssetAction, Instruction, InstructionId};
+use crate::applications::cel::{self, Budget, ErrorKind, Evaluator, Part, Program, Value};
 use crate::applications::policy::Detail;
 use crate::applications::shard::plain_key;
+use crate::chain::level::Level;
 use crate::chain::membership::Member;
-use crate::chain::operation::Operation;
-use crate::encoding::limits::{RULE_BASE_STEPS, RULE_STEPS_PER_BYTE};
+use crate::chain::operation::{Namespace, Operation};
+use crate::encoding::limits::{LEVEL_6_RULE_BASE_STEPS, MAX_RULES, RULE_BASE_STEPS, RULE_STEPS_PER_BYTE};
 
-/// The id of the value that the write puts. No key has it.
-const NEW_VALUE: usize = usize::MAX;
-
-/// The state after a transaction's earlier operations. Each key that the transaction names has one id.
-pub(crate) trait RuleState {
-    /// The id of the key that `get` or `raw` names, without its bucket. `None` if it is not declared.
-    fn find(&mut self, namespace: &str, key: &[u8]) -> Option<usize>;
-
-    /// Whether a key is present.
-    fn exists(&mut self, id: usize) -> bool;
-
-    /// The length of a key's value, or `None` if it is absent. The value has not been paid for yet.
-    fn length(&mut self, id: usize) -> Result<Option<usize>, ReadError>;
-
-    /// The value of a present key.
-    fn value(&mut self, id: usize) -> Result<&[u8], ReadError>;
+/// What the key of a write is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Target {
+    Plain,
+    /// It starts with its bucket.
+    Sharded,
+    Instruction,
+    /// It is in the companion of an owned namespace.
+    Owner,
 }
 
 /// A put or a delete that has passed all other checks.
@@ -38,8 +33,37 @@ pub(crate) struct Write<'a> {
     /// The id of its key in the [`RuleState`].
     pub(crate) id: usize,
     pub(crate) sender: &'a Member,
-    pub(crate) is_sharded: bool,
-    pub(crate) is_instruction: bool,
+    pub(crate) target: Target,
+    /// The rules that check it, and their namespace.
+    pub(crate) rules: &'a CompiledRules,
+    pub(crate) namespace: &'a Namespace,
+}
+
+impl<'a> Write<'a> {
+    /// `None` if the write runs no rules. The policy refuses whatever does not decode.
+    fn subject(&self, level: Level) -> Option<Subject<'a>> {
+        let (key, new) = (self.operation.key(), new_value(self.operation));
+        let (key, decoded, is_grant) = match self.target {
+            Target::Plain => (key.into(), None, false),
+            Target::Sharded => (plain_key(key).into(), None, false),
+            Target::Owner => (key.into(), Some(variables::owner(new?)?), false),
+            Target::Instruction => {
+                let (id, instruction): (InstructionId, Instruction) =
+                    (asset::decode(key).ok()?, asset::decode(new?).ok()?);
+                let is_grant = matches!(instruction.action, AssetAction::Allow { .. });
+                (
+                    Vec::from(id.id.as_str()).into(),
+                    Some(variables::instruction(&id, &instruction, level)?),
+                    is_grant,
+                )
+            }
+        };
+        Some(Subject { key, decoded, is_grant })
+    }
+
+    fn programs(&self) -> impl Iterator<Item = (&'a NamedRule, &'a Program)> + use<'a> {
+        self.rules.list.0.iter().zip(&self.rules.programs)
+    }
 }
 
 /// How much a [`Checker`] finds out.
@@ -56,6 +80,7 @@ pub(crate) enum Mode {
 /// A rule that did not give `true`.
 pub(crate) struct Violation<'r> {
     pub(crate) rule: &'r NamedRule,
+    pub(crate) namespace: &'r Namespace,
     /// `None` if it gave `false`.
     pub(super) error: Option<cel::Error>,
     pub(super) parts: Vec<Part>,
@@ -71,12 +96,17 @@ impl Violation<'_> {
 }
 
 /// The number of steps that the rules of a transaction with these operations may take.
-pub(crate) fn budget_of(operations: &[&Operation]) -> u64 {
+pub(crate) fn budget_of(operations: &[&Operation], level: Level) -> u64 {
     let lengths = operations
         .iter()
         .flat_map(|operation| [operation.key().len(), new_value(operation).map_or(0, <[u8]>::len)]);
     let bytes = u64::try_from(lengths.sum::<usize>()).unwrap_or(u64::MAX);
-    RULE_BASE_STEPS.saturating_add(RULE_STEPS_PER_BYTE.saturating_mul(bytes))
+    let base = if level < Level::APPLICATIONS {
+        RULE_BASE_STEPS
+    } else {
+        LEVEL_6_RULE_BASE_STEPS
+    };
+    base.saturating_add(RULE_STEPS_PER_BYTE.saturating_mul(bytes))
 }
 
 pub(super) fn new_value(operation: &Operation) -> Option<&[u8]> {
@@ -87,138 +117,130 @@ pub(super) fn new_value(operation: &Operation) -> Option<&[u8]> {
 }
 
 /// Checks the writes of one transaction, which share a budget.
-pub(crate) struct Checker {
+pub(crate) struct Checker<'a> {
     pub(super) budget: Budget,
-    time: TimeMs,
+    setting: Setting<'a>,
     mode: Mode,
     /// The name of the last write's sender, which changes only between legs, and the variable once a rule has used it.
     sender: (String, OnceCell<Value>),
+    index: TransactionIndex,
 }
 
-impl Checker {
-    pub(crate) fn new(steps: u64, time: TimeMs, mode: Mode) -> Self {
-        let budget = Budget::new(steps);
+impl<'a> Checker<'a> {
+    pub(crate) fn new(steps: u64, setting: Setting<'a>, mode: Mode) -> Self {
+        let budget = if setting.level < Level::APPLICATIONS {
+            Budget::new
+        } else {
+            Budget::at_level_6
+        };
         Self {
-            budget,
-            time,
+            budget: budget(steps),
+            setting,
             mode,
             sender: Default::default(),
+            index: TransactionIndex::default(),
         }
     }
 
     /// Evaluates the rules that apply to `write`, and returns the first that refuses it.
-    pub(crate) fn violation<'r>(
-        &mut self,
-        rules: &'r CompiledRules,
-        write: &Write<'_>,
-        state: &mut dyn RuleState,
-    ) -> Option<Violation<'r>> {
-        let (stored_key, new) = (write.operation.key(), new_value(write.operation));
-        let id: InstructionId;
-        let (key, instruction) = if write.is_instruction {
-            // The policy refuses whatever does not decode.
-            id = asset::decode(stored_key).ok()?;
-            let instruction = variables::instruction(&asset::decode(new?).ok()?)?;
-            (id.id.as_str().as_bytes(), Some(instruction))
-        } else if write.is_sharded {
-            (plain_key(stored_key), None)
-        } else {
-            (stored_key, None)
-        };
-        let applying = rules.list.0.iter().zip(&rules.programs);
-        let mut applying = applying.filter(|(rule, _)| key.starts_with(&rule.prefix)).peekable();
+    pub(crate) fn violation<'r>(&mut self, write: &Write<'r>, state: &mut dyn RuleState) -> Option<Violation<'r>> {
+        let subject = write.subject(self.setting.level)?;
+        let mut applying = write
+            .programs()
+            .filter(|(rule, _)| subject.key.starts_with(&rule.prefix))
+            .peekable();
         // Without a rule, a dry run need not fetch the key.
         applying.peek()?;
-        let kind = match new {
-            None => WriteKind::Delete,
-            Some(_) if !write.is_instruction && state.exists(write.id) => WriteKind::Update,
-            Some(_) => WriteKind::Create,
+        let (kind, trigger) = (
+            |it: WriteKind| (it.name(), it.bit()),
+            |it: Trigger| (it.name(), it.bit()),
+        );
+        let (op, bit) = match write.target {
+            Target::Instruction if subject.is_grant => trigger(Trigger::Allow),
+            Target::Instruction => kind(WriteKind::Create),
+            Target::Owner if state.exists(write.id) => trigger(Trigger::HandOver),
+            Target::Owner => trigger(Trigger::Claim),
+            _ if new_value(write.operation).is_none() => kind(WriteKind::Delete),
+            _ if state.exists(write.id) => kind(WriteKind::Update),
+            _ => kind(WriteKind::Create),
         };
+        self.evaluate(
+            applying.filter(|(rule, _)| rule.on & bit != 0),
+            write,
+            Some((&subject, op)),
+            state,
+        )
+    }
+
+    /// Evaluates the rules on `transaction` that `writes` trigger, each once for each signer. Returns the first that
+    /// refuses, with the label of the write that has triggered it.
+    pub(crate) fn final_violation<'r, L: Copy>(
+        &mut self,
+        writes: impl IntoIterator<Item = (L, Write<'r>)>,
+        state: &mut dyn RuleState,
+    ) -> Option<(L, Violation<'r>)> {
+        let (mut runs, mut first) = (BTreeMap::new(), None);
+        for (label, write) in writes {
+            if write.target == Target::Owner || !write.rules.has_trigger(Trigger::Transaction) {
+                continue;
+            }
+            let Some(subject) = write.subject(self.setting.level).filter(|it| !it.is_grant) else {
+                continue;
+            };
+            let have_run = runs
+                .entry((write.namespace, &write.sender.name))
+                .or_insert([false; MAX_RULES]);
+            for ((rule, program), has_run) in write.programs().zip(have_run) {
+                if *has_run || !rule.has_trigger(Trigger::Transaction) || !subject.key.starts_with(&rule.prefix) {
+                    continue;
+                }
+                *has_run = true;
+                let violation = self.evaluate([(rule, program)].into_iter(), &write, None, state);
+                first = first.or(violation.map(|violation| (label, violation)));
+                if first.is_some() && self.mode != Mode::AllReads {
+                    return first;
+                }
+            }
+        }
+        first
+    }
+
+    /// Evaluates rules that share their inputs, and pay for each once.
+    fn evaluate<'r>(
+        &mut self,
+        rules: impl Iterator<Item = (&'r NamedRule, &'r Program)>,
+        write: &Write<'r>,
+        subject: Option<(&Subject<'_>, &'static str)>,
+        state: &mut dyn RuleState,
+    ) -> Option<Violation<'r>> {
         if self.sender.0 != write.sender.name {
             self.sender = (write.sender.name.clone(), OnceCell::new());
         }
         let mut host = Bindings {
+            setting: self.setting,
             sender: &self.sender.1,
             write,
-            kind,
-            key,
-            instruction,
-            time: self.time,
+            subject,
+            index: &mut self.index,
             state,
         };
         let mut evaluator = Evaluator::new(&mut host, &mut self.budget);
-        let mut violations = applying
-            .filter(|(rule, _)| rule.is_on(kind))
-            .filter_map(|(rule, program)| {
-                let (result, parts) = match self.mode {
-                    Mode::Trace => evaluator.explain(program),
-                    Mode::Verdict | Mode::AllReads => (evaluator.check(program), Vec::new()),
-                };
-                (result != Ok(true)).then(|| Violation {
-                    rule,
-                    error: result.err(),
-                    parts,
-                })
-            });
+        let mut violations = rules.filter_map(|(rule, program)| {
+            let (result, parts) = match self.mode {
+                Mode::Trace => evaluator.explain(program),
+                Mode::Verdict | Mode::AllReads => (evaluator.check(program), Vec::new()),
+            };
+            (result != Ok(true)).then(|| Violation {
+                rule,
+                namespace: write.namespace,
+                error: result.err(),
+                parts,
+            })
+        });
         let first = violations.next();
         if self.mode == Mode::AllReads {
             violations.for_each(drop);
         }
         first
-    }
-}
-
-/// What the rules of one write see.
-struct Bindings<'a> {
-    sender: &'a OnceCell<Value>,
-    write: &'a Write<'a>,
-    kind: WriteKind,
-    key: &'a [u8],
-    instruction: Option<Value>,
-    time: TimeMs,
-    state: &'a mut dyn RuleState,
-}
-
-impl Bindings<'_> {
-    fn stored(&mut self, id: usize) -> Result<Option<Stored>, ReadError> {
-        let length = match id {
-            NEW_VALUE => new_value(self.write.operation).map(<[u8]>::len),
-            _ => self.state.length(id)?,
-        };
-        Ok(length.map(|len| Stored { id, len }))
-    }
-}
-
-impl Host for Bindings<'_> {
-    fn variable(&mut self, index: usize) -> Result<Binding<'_>, ReadError> {
-        let owned = |value| Binding::Value(Cow::Owned(value));
-        Ok(match variables::NAMES.get(index).copied().unwrap_or_default() {
-            "op" => owned(self.kind.name().into()),
-            "key" => str::from_utf8(self.key).map_or(Binding::Invalid("the key is not UTF-8"), |key| owned(key.into())),
-            "old" => Binding::Json(self.stored(self.write.id)?),
-            "old_raw" => Binding::Bytes(self.stored(self.write.id)?),
-            "new" => match self.instruction {
-                Some(ref instruction) => Binding::Value(Cow::Borrowed(instruction)),
-                None => Binding::Json(self.stored(NEW_VALUE)?),
-            },
-            "new_raw" => Binding::Bytes(self.stored(NEW_VALUE)?),
-            "sender" => Binding::Value(Cow::Borrowed(
-                self.sender.get_or_init(|| variables::sender(self.write.sender)),
-            )),
-            "time" => owned(variables::time(self.time)),
-            _ => Binding::Invalid("there is no such variable"),
-        })
-    }
-
-    fn locate(&mut self, namespace: &str, key: &[u8]) -> Result<Option<Stored>, ReadError> {
-        let id = self.state.find(namespace, key).ok_or(ReadError::Undeclared)?;
-        self.stored(id)
-    }
-
-    fn load(&mut self, id: usize) -> Result<&[u8], ReadError> {
-        match id {
-            NEW_VALUE => Ok(new_value(self.write.operation).unwrap_or_default()),
-            _ => self.state.value(id),
-        }
     }
 }

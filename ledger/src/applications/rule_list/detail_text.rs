@@ -14,7 +14,7 @@ pub struct DetailText {
     pub detail: Detail,
     /// The rule's name, for [`Detail::RuleFailed`] and [`Detail::UndeclaredRead`].
     pub rule: Option<String>,
-    /// The rule's namespace, if it refused a leg of an intent. Otherwise the outcome names the refused operation.
+    /// The rule's namespace, if it refused a leg of an intent, a claim or a hand-over. Otherwise it is the operation's.
     pub namespace: Option<Namespace>,
 }
 

@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use quipu_crypto::id::TimeMs;
 
-use super::check::{Checker, Mode, RuleState, Violation, Write, budget_of, new_value};
-use super::{CompiledRules, NamedRule};
+use super::bindings::{Moment, RuleState, Setting};
+use super::check::{Checker, Mode, Target, Violation, Write, budget_of, new_value};
+use super::{CompiledRules, NamedRule, Trigger, owned_namespace};
 use crate::applications::cel::{ErrorKind, Part, ReadError};
 use crate::applications::policy::{Detail, Policy};
-use crate::applications::shard::{ShardRecord, stored_key};
+use crate::applications::shard::{ShardRecord, plain_key, stored_key};
+use crate::chain::level::Level;
 use crate::chain::membership::Member;
 use crate::chain::operation::{Condition, Namespace, Operation};
 use crate::chain::state::StateKey;
@@ -76,7 +78,7 @@ pub struct DryRun {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Read {
-    /// The index of the first leg whose rules read the key.
+    /// The index of the first leg whose rules read the key. A rule on `transaction` counts for the last leg that writes.
     pub leg: usize,
     /// The key's namespace.
     pub namespace: Namespace,
@@ -96,7 +98,7 @@ pub struct Read {
 pub struct Refusal {
     /// The index of the operation, counted through all legs.
     pub operation: usize,
-    /// The operation's namespace.
+    /// The rule's namespace. For a claim or a hand-over, the operation is in its companion.
     pub namespace: Namespace,
     /// The rule that refuses it.
     pub rule: NamedRule,
@@ -127,27 +129,44 @@ impl DryRun {
     }
 }
 
-/// Evaluates the rules for a transaction as execution would. It checks nothing else: no grants, locks, policies or
+/// Evaluates the rules for a transaction as execution at protocol level 5 would; see [`dry_run_with`].
+///
+/// It checks nothing else: no grants, locks, policies or
 /// conditions. It computes no balances either, so a rule that reads one sees it as it was before the transaction.
 ///
 /// `state` may be asked for a key more than once. It is also asked for the policy record and the shard record of the
 /// namespaces involved. A caller that fetches asynchronously answers [`Lookup::Unknown`], and runs again.
 pub fn dry_run(input: &DryRunInput<'_>, state: &mut dyn FnMut(&StateKey) -> Lookup) -> DryRun {
+    dry_run_with(input, Level::RULES, &[], state)
+}
+
+/// Like [`dry_run`] at `level`, for a transaction with this memo. An intent has an empty memo.
+pub fn dry_run_with(
+    input: &DryRunInput<'_>,
+    level: Level,
+    memo: &[u8],
+    state: &mut dyn FnMut(&StateKey) -> Lookup,
+) -> DryRun {
+    let setting = Setting {
+        level,
+        time: input.time,
+        memo,
+    };
     let mut declaring = Vec::from_iter(input.legs.iter().flat_map(|(_, operations)| *operations));
     let mode = if input.trace { Mode::Trace } else { Mode::Verdict };
     if !input.declare_reads {
-        return Simulation::new(&declaring, 0, state).run(input, budget_of(&declaring), mode);
+        return Simulation::new(&declaring, 0, state).run(input, setting, budget_of(&declaring, level), mode);
     }
     let room = MAX_OPERATIONS.saturating_sub(declaring.len());
-    let generous = budget_of(&declaring).saturating_mul(SEARCH_BUDGET_FACTOR);
-    let search = Simulation::new(&declaring, room, state).run(input, generous, Mode::AllReads);
+    let generous = budget_of(&declaring, level).saturating_mul(SEARCH_BUDGET_FACTOR);
+    let search = Simulation::new(&declaring, room, state).run(input, setting, generous, Mode::AllReads);
     let added: Vec<Operation> = (0..input.legs.len()).flat_map(|leg| search.requires(leg)).collect();
     declaring.extend(&added);
-    let budget = budget_of(&declaring);
+    let budget = budget_of(&declaring, level);
     if !search.unknown.is_empty() || search.refusal.is_none() && search.steps <= budget {
         return DryRun { budget, ..search };
     }
-    let exact = Simulation::new(&declaring, 0, state).run(input, budget, mode);
+    let exact = Simulation::new(&declaring, 0, state).run(input, setting, budget, mode);
     DryRun {
         reads: search.reads,
         ..exact
@@ -157,11 +176,12 @@ pub fn dry_run(input: &DryRunInput<'_>, state: &mut dyn FnMut(&StateKey) -> Look
 /// One pass over the operations.
 struct Simulation<'a> {
     state: &'a mut dyn FnMut(&StateKey) -> Lookup,
+    declaring: &'a [&'a Operation],
     /// The declared keys, each with its index in `keys`.
     ids: BTreeMap<StateKey, usize>,
     keys: Vec<StateKey>,
     /// By id, the values that operations have written or rules have read. The budget bounds their size.
-    values: BTreeMap<usize, Option<Cow<'a, [u8]>>>,
+    values: BTreeMap<(usize, Moment), Option<Cow<'a, [u8]>>>,
     /// The ids of the keys in `result.reads`.
     reported: BTreeSet<usize>,
     /// Whether each namespace that has come up is sharded.
@@ -175,13 +195,14 @@ struct Simulation<'a> {
 }
 
 impl<'a> Simulation<'a> {
-    fn new(declaring: &[&Operation], room: usize, state: &'a mut dyn FnMut(&StateKey) -> Lookup) -> Self {
+    fn new(declaring: &'a [&'a Operation], room: usize, state: &'a mut dyn FnMut(&StateKey) -> Lookup) -> Self {
         let keys: BTreeSet<StateKey> = declaring
             .iter()
             .map(|named| StateKey::new(named.namespace(), named.key()))
             .collect();
         Self {
             state,
+            declaring,
             ids: keys.iter().cloned().zip(0..).collect(),
             keys: keys.into_iter().collect(),
             values: BTreeMap::new(),
@@ -194,33 +215,36 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    fn run(mut self, input: &DryRunInput<'a>, budget: u64, mode: Mode) -> DryRun {
-        let mut checker = Checker::new(budget, input.time, mode);
+    fn run(mut self, input: &DryRunInput<'a>, setting: Setting<'_>, budget: u64, mode: Mode) -> DryRun {
+        let (mut checker, mut writes) = (Checker::new(budget, setting, mode), Vec::new());
         let legs = input.legs.iter().enumerate();
         let all = legs.flat_map(|(leg, &(sender, operations))| operations.iter().map(move |each| (leg, sender, each)));
         for (index, (leg, sender, operation)) in all.enumerate().filter(|(_, (.., each))| each.writes()) {
-            let namespace = operation.namespace();
-            let id = self.id_of(StateKey::new(namespace, operation.key()));
+            let id = self.id_of(StateKey::new(operation.namespace(), operation.key()));
             self.leg = leg;
-            if let Some(rules) = input.rules.get(namespace) {
+            if let Some((namespace, rules, target)) = self.rules_for(input, operation.namespace()) {
                 let write = Write {
                     operation,
                     id,
                     sender,
-                    is_sharded: self.is_sharded(namespace),
-                    is_instruction: self.fetch(policy_key(namespace)) == Some(codec::encode(&Policy::Assets)),
+                    target,
+                    rules,
+                    namespace,
                 };
-                let violation = checker.violation(rules, &write, &mut self);
-                if self.result.refusal.is_none() {
-                    self.result.refusal = violation.map(|violation| self.describe(index, namespace, violation));
-                }
+                let violation = checker.violation(&write, &mut self);
+                self.note(violation.map(|violation| (index, violation)));
+                writes.push((index, write));
             }
             // After a provisional refusal, the caller learns the later operations' keys in the same round.
             if self.result.refusal.is_some() && self.result.unknown.is_empty() && mode != Mode::AllReads {
+                writes.clear();
                 break;
             }
-            self.values.insert(id, new_value(operation).map(Cow::Borrowed));
+            self.values
+                .insert((id, Moment::Now), new_value(operation).map(Cow::Borrowed));
         }
+        let violation = checker.final_violation(writes, &mut self);
+        self.note(violation);
         DryRun {
             steps: checker.budget.used(),
             budget,
@@ -228,7 +252,42 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    fn describe(&self, operation: usize, namespace: &Namespace, violation: Violation<'_>) -> Refusal {
+    /// The rules that check a write in `written`, with their namespace.
+    fn rules_for(
+        &mut self,
+        input: &DryRunInput<'a>,
+        written: &Namespace,
+    ) -> Option<(&'a Namespace, &'a CompiledRules, Target)> {
+        let owned = owned_namespace(written);
+        let (namespace, rules) = input.rules.get_key_value(owned.as_ref().unwrap_or(written))?;
+        if owned.is_some() {
+            let has_rule = rules.has_trigger(Trigger::Claim) || rules.has_trigger(Trigger::HandOver);
+            return (has_rule && self.has_policy(namespace, Policy::Owned)).then_some((
+                namespace,
+                rules,
+                Target::Owner,
+            ));
+        }
+        let target = match (self.is_sharded(namespace), self.has_assets(namespace)) {
+            (_, true) => Target::Instruction,
+            (true, _) => Target::Sharded,
+            _ => Target::Plain,
+        };
+        Some((namespace, rules, target))
+    }
+
+    fn has_policy(&mut self, namespace: &Namespace, policy: Policy) -> bool {
+        self.fetch(policy_key(namespace)) == Some(codec::encode(&policy))
+    }
+
+    /// Keeps the first violation, which comes with the index of its operation.
+    fn note(&mut self, violation: Option<(usize, Violation<'_>)>) {
+        if self.result.refusal.is_none() {
+            self.result.refusal = violation.map(|(index, violation)| self.describe(index, violation));
+        }
+    }
+
+    fn describe(&self, operation: usize, violation: Violation<'_>) -> Refusal {
         let source = |span: std::ops::Range<usize>| violation.rule.check.get(span).unwrap_or_default();
         let part = |part: Part| {
             let value = part.value.unwrap_or_else(|message| format!("error: {message}"));
@@ -236,7 +295,7 @@ impl<'a> Simulation<'a> {
         };
         Refusal {
             operation,
-            namespace: namespace.clone(),
+            namespace: violation.namespace.clone(),
             rule: violation.rule.clone(),
             detail: violation.detail(),
             error: violation.error.map(|error| match error.kind {
@@ -271,12 +330,12 @@ impl<'a> Simulation<'a> {
         })
     }
 
-    fn current(&mut self, id: usize) -> Option<&[u8]> {
-        if !self.values.contains_key(&id) {
+    fn load(&mut self, id: usize, moment: Moment) -> Option<&[u8]> {
+        if !self.values.contains_key(&(id, moment)) {
             let value = self.fetch(self.keys.get(id)?.clone());
-            self.values.insert(id, value.map(Cow::Owned));
+            self.values.insert((id, moment), value.map(Cow::Owned));
         }
-        self.values.get(&id)?.as_deref()
+        self.values.get(&(id, moment))?.as_deref()
     }
 
     /// Reports a read, and declares it if necessary. The error says why the read stays undeclared.
@@ -297,7 +356,7 @@ impl<'a> Simulation<'a> {
         }
         let id = self.id_of(state_key);
         if self.reported.insert(id) {
-            let (leg, is_present) = (self.leg, self.current(id).is_some());
+            let (leg, is_present) = (self.leg, self.load(id, Moment::Now).is_some());
             self.result.reads.push(Read {
                 leg,
                 namespace,
@@ -327,17 +386,42 @@ impl RuleState for Simulation<'_> {
 
     fn exists(&mut self, id: usize) -> bool {
         // The value is not kept, because nothing has paid for it.
-        match self.values.get(&id) {
+        match self.values.get(&(id, Moment::Now)) {
             Some(value) => value.is_some(),
             None => self.keys.get(id).cloned().and_then(|key| self.fetch(key)).is_some(),
         }
     }
 
-    fn length(&mut self, id: usize) -> Result<Option<usize>, ReadError> {
-        Ok(self.current(id).map(<[u8]>::len))
+    fn length(&mut self, id: usize, moment: Moment) -> Result<Option<usize>, ReadError> {
+        Ok(self.load(id, moment).map(<[u8]>::len))
     }
 
-    fn value(&mut self, id: usize) -> Result<&[u8], ReadError> {
-        self.current(id).ok_or(ReadError::Fatal)
+    fn value(&mut self, id: usize, moment: Moment) -> Result<&[u8], ReadError> {
+        self.load(id, moment).ok_or(ReadError::Fatal)
+    }
+
+    fn operations(&self) -> &[&Operation] {
+        self.declaring
+    }
+
+    fn written(&mut self) -> Vec<(Namespace, Vec<u8>, usize)> {
+        let writes = self.declaring.iter().filter(|operation| operation.writes());
+        Vec::from_iter(writes.map(|write| {
+            let (namespace, key) = (write.namespace(), write.key());
+            let plain = if self.is_sharded(namespace) {
+                plain_key(key)
+            } else {
+                key
+            };
+            (
+                namespace.clone(),
+                plain.to_vec(),
+                self.id_of(StateKey::new(namespace, key)),
+            )
+        }))
+    }
+
+    fn has_assets(&mut self, namespace: &Namespace) -> bool {
+        self.has_policy(namespace, Policy::Assets)
     }
 }

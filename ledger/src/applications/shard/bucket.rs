@@ -126,6 +126,15 @@ impl BucketSet {
         }
     }
 
+    pub(super) fn without(&self, other: &Self) -> Self {
+        let mut rest = self.clone();
+        rest.0
+            .iter_mut()
+            .zip(other.0.iter())
+            .for_each(|(own, other)| *own &= !other);
+        rest
+    }
+
     /// The buckets of the set, in order.
     pub fn iter(&self) -> impl Iterator<Item = Bucket> {
         Bucket::all().filter(|bucket| self.contains(*bucket))

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use quipu_crypto::lthash::LtHash;
 
 use super::KeyWrite;
+use crate::applications::rule_list::Moment;
 use crate::chain::operation::{Condition, Version};
 use crate::chain::state::{DigestMode, PriorValue, StateKey, StoredRef};
 
@@ -193,6 +194,20 @@ impl<'b> WriteBuffer<'b> {
                     .map(|value| CurrentValue::Written(StoredRef { version, value })),
             ),
             None => cells.visit(cell, |cell| read(cell.current())).unwrap_or_default(),
+        }
+    }
+
+    /// Like [`Self::read`], but at [`Moment::Start`] it ignores the buffered writes.
+    pub(super) fn read_at<R: Default>(
+        &self,
+        cells: &mut impl KeyCells<'b>,
+        cell: usize,
+        moment: Moment,
+        read: impl FnOnce(Option<CurrentValue<'_>>) -> R,
+    ) -> R {
+        match moment {
+            Moment::Start => cells.visit(cell, |cell| read(cell.current())).unwrap_or_default(),
+            Moment::Now => self.read(cells, cell, read),
         }
     }
 

@@ -351,6 +351,7 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
             declaring,
             operands,
             self.time,
+            &planned.transaction.body().memo,
             step.is_some(),
         ))
     }
@@ -392,6 +393,13 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
                 Some(rule) => Some((rule, self.apply_rule(rule, sender, *cell, cells, buffer)?)),
                 None => None,
             };
+            if computed
+                .as_ref()
+                .is_some_and(|((ruled, _), _)| ruled.rule.needs_allowances())
+                && !(self.rules.checks.as_ref()).is_some_and(|block| block.has_allowances(operation.namespace()))
+            {
+                return Err(Failure::by_policy(Detail::AllowancesOff, index));
+            }
             if let Some(checks) = &mut checks {
                 let checked = checks.check((operation, *cell), sender, cells, buffer);
                 checked.map_err(|detail| Failure::by_policy(detail, index))?;
@@ -412,6 +420,10 @@ impl<'b, 'r> ExecutionPlan<'b, 'r> {
                     }
                 }
             }
+        }
+        if let Some(checks) = checks {
+            let checked = checks.finish(std::iter::repeat(sender), cells, buffer);
+            checked.map_err(|(detail, index)| Failure::by_policy(detail, index))?;
         }
         buffer.commit(cells);
         Ok(())

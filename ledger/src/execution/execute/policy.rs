@@ -7,7 +7,7 @@ use quipu_crypto::id::TimeMs;
 
 use super::GovernedView;
 use super::system::{KeySet, SystemRule};
-use crate::applications::asset::{self, Instruction, InstructionId, RecordChange};
+use crate::applications::asset::{self, AssetAction, Instruction, InstructionId, RecordChange};
 use crate::applications::intent::{lock_key, lock_prefix};
 use crate::applications::policy::{Detail, Owner, Policy, ensure};
 use crate::applications::shard::{Bucket, ShardRecord};
@@ -217,10 +217,10 @@ impl Rule {
     ) -> Result<Self, Detail> {
         let id: InstructionId = asset::decode(key).map_err(|_| Detail::Malformed)?;
         let instruction: Instruction = asset::decode(value).map_err(|_| Detail::Malformed)?;
+        ensure(instruction.action.level() <= level, Detail::Malformed)?;
         let further = if level >= Level::PAYMENTS {
             instruction.level_4_reads(namespace, balances)
         } else {
-            ensure(!instruction.action.needs_level_4(), Detail::Malformed)?;
             Vec::new()
         };
         let (written, read) = instruction.record_keys(&id);
@@ -278,6 +278,17 @@ impl Rule {
     /// Whether the operation is a governance request.
     pub(super) fn is_request(&self) -> bool {
         matches!(self.check, Check::SetPolicy { .. }) || matches!(self.as_system(), Some(SystemRule::Request(_)))
+    }
+
+    /// Whether the operation grants an allowance or draws on one.
+    pub(super) fn needs_allowances(&self) -> bool {
+        let Check::Instruction(_, instruction) = &self.check else {
+            return false;
+        };
+        matches!(
+            instruction.action,
+            AssetAction::Allow { grant: Some(_), .. } | AssetAction::Draw(_)
+        )
     }
 
     /// The rule of the whole transaction, if that is a system transaction.
@@ -338,6 +349,10 @@ impl Rule {
                 ensure(is_own_id && id.owner.is_represented_by(sender), Detail::NotOwner)?;
                 // Before the balances, so that a client that repeats a payment learns that it was made.
                 ensure(!key_exists, Detail::IdUsed)?;
+                // A revoked owner could not revoke its allowances.
+                if let AssetAction::Draw(payment) = &instruction.action {
+                    ensure(payment.from.owner.is_listed_in(membership), Detail::UnknownOwner)?;
+                }
                 instruction.apply(id, time, records)
             }
             (Check::SetPolicy { policy, is_in_use }, [record, previous @ ..]) => {

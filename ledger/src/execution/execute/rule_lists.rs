@@ -14,14 +14,17 @@ use super::plan::BlockRules;
 use super::{ExecuteError, GovernedView, RuleCache};
 use crate::applications::cel::ReadError;
 use crate::applications::policy::{Detail, Policy};
-use crate::applications::rule_list::{Checker, CompiledRules, DetailText, Mode, RuleList, RuleState, Write, budget_of};
+use crate::applications::rule_list::{
+    Checker, CompiledRules, DetailText, Mode, Moment, RuleList, RuleState, Setting, Target, Trigger, Violation, Write,
+    budget_of,
+};
 use crate::applications::shard::{Bucket, plain_key};
 use crate::chain::block::Block;
 use crate::chain::membership::Member;
 use crate::chain::operation::{Namespace, Operation};
 use crate::chain::state::{DigestMode, PriorValue, StateKey};
 use crate::chain::system::system_key;
-use crate::execution::governance::Governance;
+use crate::execution::governance::{Governance, Level, NamespaceKind};
 
 /// Returns the whole value of a key before the block. After a `None`, the block's effects are discarded.
 type LoadValue<'a> = &'a (dyn Fn(&StateKey, &PriorValue) -> Option<Vec<u8>> + Sync);
@@ -36,9 +39,46 @@ pub(super) struct BlockChecks<'a> {
     pub(super) digest_mode: DigestMode,
 }
 
-/// Whether `operation` is a write in a namespace that has rules.
-fn is_checked(operation: &Operation, governance: &Governance) -> bool {
-    operation.writes() && governance.has_rules(operation.namespace())
+/// The namespace whose rules check `operation`, if any: its own or, for a claim or a hand-over, the owned one.
+fn checking_namespace<'a>(operation: &'a Operation, governance: &'a Governance) -> Option<&'a Namespace> {
+    let namespace = Some(operation.namespace()).filter(|_| operation.writes())?;
+    if governance.has_rules(namespace) {
+        return Some(namespace);
+    }
+    match governance.kind(namespace)? {
+        NamespaceKind::Owners { of } if governance.level() >= Level::APPLICATIONS => {
+            governance.has_rules(of).then_some(of)
+        }
+        _ => None,
+    }
+}
+
+impl BlockChecks<'_> {
+    /// `None` if no rules check `operation`, whose key is in the cell `id`.
+    fn write<'w>(&'w self, operation: &'w Operation, id: usize, sender: &'w Member) -> Option<Write<'w>> {
+        let namespace = checking_namespace(operation, self.governance)?;
+        let target = match self.governance.kind(operation.namespace()) {
+            Some(NamespaceKind::Owners { .. }) => Target::Owner,
+            Some(NamespaceKind::Assets { .. }) => Target::Instruction,
+            _ if self.governance.is_sharded(namespace) => Target::Sharded,
+            _ => Target::Plain,
+        };
+        Some(Write {
+            operation,
+            id,
+            sender,
+            target,
+            rules: self.lists.get(namespace)?,
+            namespace,
+        })
+    }
+
+    /// Whether the administrators have turned allowances on in `namespace`.
+    pub(super) fn has_allowances(&self, namespace: &Namespace) -> bool {
+        self.lists
+            .get(namespace)
+            .is_some_and(|rules| rules.has_trigger(Trigger::Allow))
+    }
 }
 
 impl BlockRules<'_> {
@@ -46,7 +86,7 @@ impl BlockRules<'_> {
     /// legs that it tries. `None` if application rules check none of them.
     pub(super) fn declaring<'a>(&'a self, block: &'a Block, index: usize) -> Option<Vec<&'a Operation>> {
         let governance = self.governance.filter(|governance| !governance.with_rules.is_empty())?;
-        let is_checked = |operation| is_checked(operation, governance);
+        let is_checked = |operation| checking_namespace(operation, governance).is_some();
         let first = self
             .operations
             .get(self.operations.partition_point(|ruled| ruled.transaction < index));
@@ -70,10 +110,8 @@ impl BlockRules<'_> {
 
     /// The namespaces whose rules the block needs.
     pub(super) fn checked_namespaces<'a>(&'a self, block: &'a Block) -> BTreeSet<&'a Namespace> {
-        let is_checked = |operation: &&Operation| self.governance.is_some_and(|found| is_checked(operation, found));
         self.all_declaring(block)
-            .filter(is_checked)
-            .map(Operation::namespace)
+            .filter_map(|operation| checking_namespace(operation, self.governance?))
             .collect()
     }
 }
@@ -117,9 +155,11 @@ pub(super) fn load_value<V: GovernedView>(
 
 /// The application rules of one transaction.
 pub(super) struct TransactionChecks<'a> {
-    checker: Checker,
+    checker: Checker<'a>,
     reads: Reads<'a>,
     is_step: bool,
+    /// Whether a checked namespace has a rule on `transaction`.
+    has_final_rules: bool,
     /// The rule that has refused a write.
     pub(super) refusal: Option<DetailText>,
 }
@@ -144,11 +184,17 @@ impl<'a> TransactionChecks<'a> {
         operations: Vec<&'a Operation>,
         operands: Vec<usize>,
         time: TimeMs,
+        memo: &'a [u8],
         is_step: bool,
     ) -> Self {
-        let budget = budget_of(&operations);
+        // The memo of a step is the relayer's, which no signer of the intent has seen.
+        let (level, memo) = (block.governance.level(), if is_step { &[] } else { memo });
         Self {
-            checker: Checker::new(budget, time, Mode::Verdict),
+            checker: Checker::new(
+                budget_of(&operations, level),
+                Setting { level, time, memo },
+                Mode::Verdict,
+            ),
             reads: Reads {
                 block,
                 operations,
@@ -158,6 +204,7 @@ impl<'a> TransactionChecks<'a> {
                 copy: Vec::new(),
             },
             is_step,
+            has_final_rules: false,
             refusal: None,
         }
     }
@@ -170,30 +217,47 @@ impl<'a> TransactionChecks<'a> {
         cells: &mut impl KeyCells<'b>,
         buffer: &WriteBuffer<'b>,
     ) -> Result<(), Detail> {
-        let (block, namespace) = (self.reads.block, operation.namespace());
-        let Some(rules) = block.lists.get(namespace).filter(|_| operation.writes()) else {
+        let Some(write) = self.reads.block.write(operation, cell, sender) else {
             return Ok(());
         };
-        let write = Write {
-            operation,
-            id: cell,
-            sender,
-            is_sharded: block.governance.is_sharded(namespace),
-            is_instruction: block.governance.policy(namespace) == Some(Policy::Assets),
-        };
+        self.has_final_rules |= write.rules.has_trigger(Trigger::Transaction);
         let reads = &mut self.reads;
-        let Some(violation) = self
-            .checker
-            .violation(rules, &write, &mut CellState { reads, cells, buffer })
-        else {
+        let violation = self.checker.violation(&write, &mut CellState { reads, cells, buffer });
+        violation.map_or(Ok(()), |violation| {
+            Err(self.refuse(&violation, write.target == Target::Owner))
+        })
+    }
+
+    /// Evaluates the rules on `transaction`, once `buffer` has all effects. `senders` has the sender of each operation.
+    /// An error has the index of the operation that has triggered the rule.
+    pub(super) fn finish<'b, 'm, S: Iterator<Item = &'m Member>>(
+        &mut self,
+        senders: S,
+        cells: &mut impl KeyCells<'b>,
+        buffer: &WriteBuffer<'b>,
+    ) -> Result<(), (Detail, u32)> {
+        if !self.has_final_rules {
             return Ok(());
-        };
+        }
+        let (block, reads) = (self.reads.block, &mut self.reads);
+        let all = reads.operations.iter().zip(&reads.operands).zip(senders.zip(0..));
+        let writes = all
+            .filter_map(|((&operation, &cell), (sender, index))| Some((index, block.write(operation, cell, sender)?)));
+        let violation = self
+            .checker
+            .final_violation(Vec::from_iter(writes), &mut CellState { reads, cells, buffer });
+        violation.map_or(Ok(()), |(index, violation)| {
+            Err((self.refuse(&violation, false), index))
+        })
+    }
+
+    fn refuse(&mut self, violation: &Violation<'_>, is_in_companion: bool) -> Detail {
         self.refusal = Some(DetailText {
             detail: violation.detail(),
             rule: Some(violation.rule.name.clone()),
-            namespace: self.is_step.then(|| namespace.clone()),
+            namespace: (self.is_step || is_in_companion).then(|| violation.namespace.clone()),
         });
-        Err(violation.detail())
+        violation.detail()
     }
 }
 
@@ -251,7 +315,7 @@ impl<'b, C: KeyCells<'b>> RuleState for CellState<'_, '_, 'b, C> {
         self.buffer.read(self.cells, cell, |current| current.is_some())
     }
 
-    fn length(&mut self, cell: usize) -> Result<Option<usize>, ReadError> {
+    fn length(&mut self, cell: usize, moment: Moment) -> Result<Option<usize>, ReadError> {
         let Reads { block, loaded, .. } = &*self.reads;
         let without_loading = |current: CurrentValue<'_>| match current {
             CurrentValue::Written(stored) => Some(stored.value.len()),
@@ -264,17 +328,41 @@ impl<'b, C: KeyCells<'b>> RuleState for CellState<'_, '_, 'b, C> {
         };
         let present = self
             .buffer
-            .read(self.cells, cell, |current| current.map(without_loading));
+            .read_at(self.cells, cell, moment, |current| current.map(without_loading));
         present
             .map(|known| known.map_or_else(|| self.prior_value(cell).map(<[u8]>::len), Ok))
             .transpose()
     }
 
-    fn value(&mut self, cell: usize) -> Result<&[u8], ReadError> {
-        let Some(copy) = self.buffer.read(self.cells, cell, |current| current?.to_bytes()) else {
+    fn value(&mut self, cell: usize, moment: Moment) -> Result<&[u8], ReadError> {
+        let Some(copy) = self
+            .buffer
+            .read_at(self.cells, cell, moment, |current| current?.to_bytes())
+        else {
             return self.prior_value(cell);
         };
         self.reads.copy = copy;
         Ok(&self.reads.copy)
+    }
+
+    fn operations(&self) -> &[&Operation] {
+        &self.reads.operations
+    }
+
+    fn written(&mut self) -> Vec<(Namespace, Vec<u8>, usize)> {
+        let all = self.reads.operations.iter().zip(&self.reads.operands);
+        Vec::from_iter(all.filter(|(operation, _)| operation.writes()).map(|(write, &cell)| {
+            let (namespace, key) = (write.namespace(), write.key());
+            let is_sharded = self.reads.block.governance.is_sharded(namespace);
+            (
+                namespace.clone(),
+                if is_sharded { plain_key(key) } else { key }.to_vec(),
+                cell,
+            )
+        }))
+    }
+
+    fn has_assets(&mut self, namespace: &Namespace) -> bool {
+        self.reads.block.governance.policy(namespace) == Some(Policy::Assets)
     }
 }

@@ -3,6 +3,7 @@
 //! The first operation of such a transaction determines all the others. One rule checks that, and decides from the
 //! state whether the transaction applies. Its operations then take effect without further checks.
 
+mod discard;
 mod intent;
 mod legs;
 mod moves;
@@ -12,6 +13,7 @@ use std::collections::BTreeSet;
 
 use quipu_crypto::id::NetworkId;
 
+use self::discard::DiscardRule;
 use self::intent::IntentRule;
 use self::moves::MoveRule;
 use self::request::RequestRule;
@@ -42,6 +44,9 @@ pub(super) trait TrialState {
 
     /// Evaluates the application rules for a leg's operation on `key`.
     fn check_rules(&mut self, key: &StateKey, operation: &Operation, signer: &Member) -> Result<(), Detail>;
+
+    /// Evaluates the rules on `transaction`, after all these operations of the legs.
+    fn check_final_rules(&mut self, operations: &[(&Member, &Operation)]) -> Result<(), Detail>;
 
     fn exists(&mut self, key: &StateKey) -> bool {
         self.satisfies(key, &Condition::Present)
@@ -77,6 +82,7 @@ pub(super) enum SystemRule {
     Advance(Link, Box<CertifiedHeader>),
     Intent(Box<IntentRule>),
     Move(Box<MoveRule>),
+    Discard(DiscardRule),
 }
 
 impl SystemRule {
@@ -103,6 +109,7 @@ impl SystemRule {
         let rule = match step {
             Step::Advance(link, header) => Self::Advance(link, header),
             Step::Move(step) => Self::Move(Box::new(MoveRule::new(*step, batch, view)?)),
+            Step::Discard(step) => Self::Discard(DiscardRule::new(&step, view)?),
             _ => Self::Intent(Box::new(IntentRule::new(step, context))),
         };
         Ok(Some([(0, rule.into_rule())].into_iter().chain(effects).collect()))
@@ -116,6 +123,7 @@ impl SystemRule {
             Self::Advance(link, _) => keys.records.extend([link_key(link.network)]),
             Self::Intent(rule) => rule.add_keys(&mut keys),
             Self::Move(rule) => rule.add_keys(&mut keys),
+            Self::Discard(rule) => keys.probes.extend([rule.key.clone()]),
         }
         Rule::system(self, keys)
     }
@@ -139,6 +147,7 @@ impl SystemRule {
             }
             Self::Intent(rule) => rule.check(context, state),
             Self::Move(rule) => rule.check(context, state),
+            Self::Discard(rule) => rule.check(state),
         }
     }
 }
@@ -153,7 +162,10 @@ fn read_step(operations: &[Operation], context: RuleContext<'_>) -> Option<(Step
     let rest = operations.strip_prefix(expected.as_slice())?;
     let batch = match &step {
         Step::Move(step) if context.governance.level() >= Level::SHARDS => step.batch_in(rest)?,
-        Step::Move(_) => return None,
+        Step::Discard(step) if context.governance.level() >= Level::APPLICATIONS => {
+            step.is_valid_with(rest).then(Batch::default)?
+        }
+        Step::Move(_) | Step::Discard(_) => return None,
         _ => rest.is_empty().then(Batch::default)?,
     };
     Some((step, batch))

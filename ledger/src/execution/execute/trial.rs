@@ -59,6 +59,14 @@ impl<'b, C: KeyCells<'b>> TrialState for Trial<'_, '_, 'b, C> {
         checks.check((operation, cell), signer, self.cells, self.buffer)
     }
 
+    fn check_final_rules(&mut self, operations: &[(&Member, &Operation)]) -> Result<(), Detail> {
+        let Some(checks) = &mut self.checks else { return Ok(()) };
+        let signers = operations.iter().map(|(signer, _)| *signer);
+        checks
+            .finish(signers, self.cells, self.buffer)
+            .map_err(|(detail, _)| detail)
+    }
+
     fn write(&mut self, key: &StateKey, value: Option<Vec<u8>>) {
         if let Some(cell) = self.cell(key) {
             self.buffer.write(cell, 0, NewValue::Computed(value));

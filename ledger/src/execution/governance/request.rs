@@ -11,7 +11,7 @@ use crate::applications::intent::{Decision, IntentId};
 use crate::applications::link::{Contact, LINKED_KEY, Link};
 use crate::applications::policy::{Detail, Policy, ensure};
 use crate::applications::rule_list::RuleList;
-use crate::applications::shard::{BucketSet, Ring, ShardRecord};
+use crate::applications::shard::{BucketSet, GiveUp, Ring, ShardRecord};
 use crate::chain::block::Header;
 use crate::chain::membership::Membership;
 use crate::chain::operation::{Namespace, Operation};
@@ -70,10 +70,12 @@ pub enum GovernanceAction {
     AllowControls(Namespace),
     /// Replaces the application rules of a namespace. Its existing values are not checked.
     SetRules(Namespace, RuleList),
+    /// Ends a restored shard's claim to buckets that another shard serves.
+    GiveUp(Box<GiveUp>),
 }
 
 impl GovernanceAction {
-    /// The lowest level that has this action.
+    /// The lowest level that has this action. A rule list can need a [higher one](crate::rule_list::CompiledRules::level).
     #[must_use]
     pub const fn level(&self) -> Level {
         match self {
@@ -82,6 +84,7 @@ impl GovernanceAction {
             Self::Shard(..) | Self::SetRing(..) => Level::SHARDS,
             Self::AllowControls(_) => Level::PAYMENTS,
             Self::SetRules(..) => Level::RULES,
+            Self::GiveUp(_) => Level::APPLICATIONS,
         }
     }
 
@@ -106,6 +109,7 @@ impl GovernanceAction {
             Self::SetRing(namespace, ring) => vec![put(Ring::key(namespace), codec::encode(ring))],
             Self::AllowControls(namespace) => vec![put(controls_key(namespace).key().to_vec(), Vec::new())],
             Self::SetRules(namespace, rules) => vec![put(RuleList::key(namespace), codec::encode(rules))],
+            Self::GiveUp(request) => request.effects(),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 
 use super::{Class, Copies, Kind, NEXT, NOW, Pattern, Sign, State};
 
-const MAX_SIZE: usize = 1024;
+pub(super) const MAX_SIZE: usize = 1024;
 const MAX_GROUP_DEPTH: u8 = 32;
 const MAX_COUNT: u16 = 256;
 const REPEATS: [char; 4] = ['*', '+', '?', '{'];
@@ -47,7 +47,8 @@ impl Compiler<'_> {
         self.rest.strip_prefix(c).inspect(|rest| self.rest = rest).is_some()
     }
 
-    fn grow(&mut self, size: usize) -> Compiled {
+    fn grow(&mut self, size: usize, level_5_size: usize) -> Compiled {
+        self.pattern.level_5_size += level_5_size;
         self.pattern.size += size;
         if self.pattern.size <= MAX_SIZE {
             Ok(())
@@ -88,7 +89,7 @@ impl Compiler<'_> {
                 }
             };
             several |= self.next() == Some('|');
-            self.grow(1)?;
+            self.grow(1, 1)?;
             states += self.emit(Kind::Sign(sign));
         }
     }
@@ -96,11 +97,14 @@ impl Compiler<'_> {
     /// Emits an atom with its repeat.
     fn piece(&mut self, depth: u8) -> Compiled<u16> {
         let before = (self.pattern.states.len(), self.pattern.copies.len(), self.pattern.size);
-        self.grow(1)?;
-        let states = if self.eat('(') { self.group(depth) } else { self.class() }?;
+        let level_5_before = self.pattern.level_5_size;
+        self.grow(1, 1)?;
+        let is_group = self.eat('(');
+        let states = if is_group { self.group(depth) } else { self.class() }?;
         if !self.rest.starts_with(REPEATS) {
             return Ok(states);
         }
+        let repeat_size = usize::from(is_group || !self.rest.starts_with('{'));
         let (min, max) = match self.next() {
             Some('*') => (0, None),
             Some('+') => (1, None),
@@ -108,7 +112,11 @@ impl Compiler<'_> {
             _ => self.counts().ok_or(BAD_COUNT)?,
         };
         let (size, times) = (self.pattern.size - before.2, max.unwrap_or(min).max(1));
-        self.grow((size + 1) * usize::from(times) - size)?;
+        let added = |atom: usize, repeat: usize| (atom + repeat) * usize::from(times) - atom;
+        self.grow(
+            added(size, repeat_size),
+            added(self.pattern.level_5_size - level_5_before, 1),
+        )?;
         if max == Some(0) {
             self.pattern.states.truncate(before.0);
             self.pattern.copies.truncate(before.1);
@@ -159,7 +167,10 @@ impl Compiler<'_> {
 
     fn group(&mut self, depth: u8) -> Compiled<u16> {
         if self.eat('?') {
-            return Err("only plain groups are allowed, without `(?`");
+            self.pattern.has_marked_group = true;
+            if !self.eat(':') {
+                return Err("only plain groups and `(?:` are allowed, without flags or names");
+            }
         }
         let (open, copies) = (self.pattern.states.len(), self.pattern.copies.len());
         self.emit(Kind::Sign(Sign::Open));
@@ -188,8 +199,9 @@ impl Compiler<'_> {
             self.item(&mut class, true)?;
             while !self.eat(']') {
                 self.item(&mut class, false)?;
-                self.grow(1)?;
+                self.grow(0, 1)?;
             }
+            self.grow(class.others.len().saturating_sub(1), 0)?;
             if negated {
                 class.negate();
             }

@@ -79,7 +79,7 @@ impl LegsRule {
             )?;
             ensure(!state.exists(&system_key(&lock_key(key))), Detail::Locked)?;
         }
-        for ((signer, operation), (key, rule)) in operations.into_iter().zip(&self.operations) {
+        for ((signer, operation), (key, rule)) in operations.iter().copied().zip(&self.operations) {
             let (keys, written) = rule
                 .as_ref()
                 .map(|rule| (rule.keys.as_slice(), rule.written))
@@ -105,7 +105,7 @@ impl LegsRule {
                 }
             }
         }
-        Ok(())
+        state.check_final_rules(&operations)
     }
 
     /// Whether one lock on `key` after another could keep the issuer from enforcing a freeze. That holds for a frozen

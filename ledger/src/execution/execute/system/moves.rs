@@ -8,8 +8,8 @@
 use super::{KeySet, TrialState, link_key};
 use crate::applications::intent::{lock_key, lock_prefix};
 use crate::applications::policy::{Detail, ensure};
-use crate::applications::shard::{Batch, MoveKind, MoveStep, Ring, ShardRecord};
-use crate::chain::operation::Condition;
+use crate::applications::shard::{Batch, Bucket, DiscardStep, MoveKind, MoveStep, Ring, ShardRecord};
+use crate::chain::operation::{Condition, Namespace};
 use crate::chain::state::StateKey;
 use crate::chain::system::system_key;
 use crate::execution::execute::GovernedView;
@@ -26,13 +26,12 @@ pub(in crate::execution::execute) struct MoveRule {
 impl MoveRule {
     pub(super) fn new<V: GovernedView>(step: MoveStep, batch: Batch, view: &V) -> Result<Self, V::Error> {
         let is_emptying = step.kind == MoveKind::Ship && batch.0.is_empty();
-        let outgoing = step.record.outgoing.iter().filter(|_| is_emptying);
-        let mut is_in_use = false;
-        for bucket in outgoing.flat_map(|outgoing| &outgoing.buckets) {
-            let locks = [lock_prefix(&step.namespace), hex::encode(bucket.prefix()).into_bytes()].concat();
-            is_in_use |= view.has_prefix(&StateKey::new(&step.namespace, &bucket.prefix()))?;
-            is_in_use |= view.has_prefix(&system_key(&locks))?;
-        }
+        let outgoing = step.record.outgoing.as_ref().filter(|_| is_emptying);
+        let is_in_use = has_keys_or_locks(
+            &step.namespace,
+            outgoing.map_or(&[], |outgoing| &outgoing.buckets),
+            view,
+        )?;
         Ok(Self { step, batch, is_in_use })
     }
 
@@ -41,6 +40,7 @@ impl MoveRule {
         let records = [ShardRecord::key(namespace), Ring::key(namespace)];
         keys.records.extend(records.iter().map(|key| system_key(key)));
         keys.records.insert(link_key(self.step.peer));
+        keys.probes.insert(system_key(&DiscardStep::key(namespace)));
         for (key, _) in self.shipped() {
             keys.probes.extend([system_key(&lock_key(&key)), key]);
         }
@@ -50,6 +50,10 @@ impl MoveRule {
         let (here, MoveStep { namespace, peer, .. }) = (context.header.network, &self.step);
         let (own_key, ring_key) = (ShardRecord::key(namespace), Ring::key(namespace));
         let own = state.record(&system_key(&own_key)).ok_or(Detail::NotSharded)?;
+        ensure(
+            !state.exists(&system_key(&DiscardStep::key(namespace))),
+            Detail::OutOfTurn,
+        )?;
         let own = ShardRecord::decode(&own).map_err(|_| Detail::Malformed)?;
         let ring = state.record(&system_key(&ring_key)).unwrap_or_default();
         let ring = Ring::decode(&ring).map_err(|_| Detail::Malformed)?;
@@ -93,4 +97,19 @@ impl MoveRule {
         let entries = self.batch.0.iter().filter(|_| self.step.kind == MoveKind::Ship);
         entries.map(|(key, value)| (StateKey::new(&self.step.namespace, key), value.as_slice()))
     }
+}
+
+/// Whether one of `buckets` had a key or a lock before the block. It asks for every prefix, so that the audit knows them.
+pub(super) fn has_keys_or_locks<V: GovernedView>(
+    namespace: &Namespace,
+    buckets: &[Bucket],
+    view: &V,
+) -> Result<bool, V::Error> {
+    let mut is_in_use = false;
+    for bucket in buckets {
+        let locks = [lock_prefix(namespace), hex::encode(bucket.prefix()).into_bytes()].concat();
+        is_in_use |= view.has_prefix(&StateKey::new(namespace, &bucket.prefix()))?;
+        is_in_use |= view.has_prefix(&system_key(&locks))?;
+    }
+    Ok(is_in_use)
 }

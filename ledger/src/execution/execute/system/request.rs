@@ -1,13 +1,14 @@
 //! The rule of a governance request whose operations include its effects: links, rings, controls, application rules,
-//! and the forced end of an intent.
+//! giving up buckets, and the forced end of an intent.
 
 use super::{KeySet, SystemRule, TrialState, link_key};
 use crate::applications::intent::{lock_prefix, open_prefix};
 use crate::applications::policy::{Detail, Policy, ensure};
-use crate::applications::shard::ShardRecord;
+use crate::applications::shard::{DiscardStep, ShardRecord};
 use crate::chain::operation::{Condition, Namespace, Operation};
 use crate::chain::state::StateKey;
 use crate::chain::system::{SYSTEM_NAMESPACE, leading_put, policy_key, system_key};
+use crate::encoding::codec;
 use crate::execution::execute::GovernedView;
 use crate::execution::execute::policy::RuleContext;
 use crate::execution::governance::{Approved, GovernanceAction, GovernanceRequest, Level};
@@ -88,7 +89,26 @@ impl RequestRule {
                 Detail::NotAssets,
             ),
             GovernanceAction::SetRules(namespace, rules) => {
-                check_name(namespace).and_then(|()| ensure(rules.clone().compile().is_ok(), Detail::Malformed))
+                let is_valid = || {
+                    rules
+                        .clone()
+                        .compile()
+                        .is_ok_and(|it| it.level() <= context.governance.level())
+                };
+                check_name(namespace).and_then(|()| ensure(is_valid(), Detail::Malformed))
+            }
+            GovernanceAction::GiveUp(request) => {
+                let [record, discard] =
+                    [ShardRecord::key, DiscardStep::key].map(|key| system_key(&key(&request.namespace)));
+                // A discard step of this block would take an earlier record for proof that the buckets were closed.
+                let was_discarding = view.has_prefix(&discard)?;
+                required.push((
+                    record,
+                    Condition::Value(codec::encode(&request.before)),
+                    Detail::OutOfTurn,
+                ));
+                required.push((discard, Condition::Absent, Detail::OutOfTurn));
+                ensure(!was_discarding, Detail::OutOfTurn).and(ensure(request.is_valid(), Detail::Malformed))
             }
             GovernanceAction::SetPolicy(..) => Err(Detail::Malformed),
         };
