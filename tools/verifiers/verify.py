@@ -897,9 +897,9 @@ class Journal:
         return H("state root", le64(self.entries.count), frontier_root(self.entries), merkle_root(bits))
 
 
-# --- Sections 21 and 25: protocol levels, policies and assets -------------------------------------------------------
+# --- Sections 21, 25 and 30: protocol levels, policies and assets ---------------------------------------------------
 
-HIGHEST_LEVEL = 5
+HIGHEST_LEVEL = 6
 SYSTEM_NAMESPACE = "quipu.system"
 MAX_AMOUNT = 10**38 - 1
 COMPANION_SUFFIXES = {"owned": ".owner", "assets": ".balance"}
@@ -954,8 +954,11 @@ Instruction = structure(
         refund=structure(original=InstructionId, payment=Payment),
         nominate=option(Account),
         take_over=structure(from_=Account, to=Account, issued=option(Amount), limit=Amount),
+        allow=structure(account=Account, spender=Owner, grant=option(structure(limit=Amount, deadline=u64))),
+        draw=Payment,
     ),
 )
+LEVEL_6_ACTIONS = "allow", "draw"
 AccountKey = structure(account=Account, asset=Name)
 RecordKey = enum(
     asset=Name,
@@ -965,9 +968,11 @@ RecordKey = enum(
     issuer=Name,
     nominee=Name,
     refunded=InstructionId,
+    allowance=structure(account=Account, asset=Name, spender=Owner),
 )
 Balance = structure(available=i128, held=i128, credit_limit=option(Amount))
 OpenHold = structure(asset=Name, payment=Payment, deadline=u64)
+Allowance = structure(left=u128, deadline=u64)
 
 
 class Refusal(Exception):
@@ -1026,10 +1031,16 @@ class PendingWrites:
     """The state as one transaction sees it. Its writes stay in `changes` until the whole transaction has succeeded."""
 
     def __init__(
-        self, entries: dict[tuple[str, bytes], Any], version: tuple[int, int], declaring: Sequence[Any] = ()
+        self,
+        entries: dict[tuple[str, bytes], Any],
+        version: tuple[int, int],
+        declaring: Sequence[Any] = (),
+        level: int = 0,
     ) -> None:
-        self.entries, self.version, self.declaring = entries, version, declaring
+        self.entries, self.version, self.declaring, self.level = entries, version, declaring, level
         self.changes: dict[tuple[str, bytes], Any] = {}
+        # Section 30: the sender's key, the namespace and the name of each rule on the transaction that has run.
+        self.finished_rules: set[tuple[bytes, str, str]] = set()
 
     @functools.cached_property
     def declared(self) -> set[tuple[str, bytes]]:
@@ -1038,7 +1049,18 @@ class PendingWrites:
 
     @functools.cached_property
     def budget(self) -> "Budget":
-        return Budget(1000 + 4 * sum(len(each.key) + len(getattr(each, "value", b"")) for _, each in self.declaring))
+        size = sum(len(each.key) + len(getattr(each, "value", b"")) for _, each in self.declaring)
+        return Budget((4000 if self.level >= 6 else 1000) + 4 * size)
+
+    @functools.cached_property
+    def instructions(self) -> dict[tuple[str, bytes], list[Any]]:
+        """Section 30: the instructions among the declaring operations, by their namespace and their `id`."""
+        found: dict[tuple[str, bytes], list[Any]] = {}
+        for put in (each for name, each in self.declaring if name == "put"):
+            key, instruction = decode_or_none(InstructionId, put.key), decode_or_none(Instruction, put.value)
+            if key and instruction:
+                found.setdefault((put.namespace, key.id.encode()), []).append(instruction)
+        return found
 
     def entry(self, name: str, key: bytes) -> Any:
         """The value and the version of `key` in the namespace `name`, or None if the key is absent."""
@@ -1159,6 +1181,11 @@ class AssetBooks:
             by_issuer = self.status(content.payer) in FROZEN_STATUSES and instruction_id.owner == self.issuer().owner
             ensure(instruction_id.owner == content.payee.owner or self.now >= deadline or by_issuer, "not_owner")
             self.adjust(content.payer, reserved, -reserved)
+        elif action == "allow":
+            self.allow(*content)
+        elif action == "draw":
+            self.lower_allowance(content, instruction_id.owner)
+            self.apply(instruction_id, "transfer", content)
         else:
             self.apply_level_4(instruction_id, action, content)
 
@@ -1191,13 +1218,29 @@ class AssetBooks:
         else:
             self.take_over(content.from_, content.to, content.issued or 0, content.limit)
 
+    def allow(self, account: Any, spender: Any, grant: Any) -> None:
+        """Grants an allowance, or revokes it if `grant` is None."""
+        if grant:
+            self.check_open(account)
+            self.check_may_pay(account)
+            ensure(self.now < grant.deadline, "deadline_passed")
+        self.write(("allowance", (account, self.asset, spender)), Allowance, grant)
+
+    def lower_allowance(self, payment: Any, spender: Any) -> None:
+        key = "allowance", (payment.payer, self.asset, spender)
+        allowance = self.read(key, Allowance)
+        ensure(allowance, "no_allowance")
+        ensure(self.now < allowance.deadline, "deadline_passed")
+        ensure(payment.amount <= allowance.left, "exceeds_allowance")
+        self.write(key, Allowance, (allowance.left - payment.amount, allowance.deadline))
+
     def count_refund(self, original: Any, refund: Any) -> None:
         """Checks a refund against the payment with the id `original`, and adds it to what was refunded of that."""
         entry = self.pending.entry(self.namespace, encode(InstructionId, original))
         ensure(entry, "unknown_payment")
         asset, (action, content) = decode(Instruction, entry[0])
-        ensure(action in ("transfer", "post"), "unknown_payment")
-        paid = content if action == "transfer" else content.payment
+        ensure(action in ("transfer", "draw", "post"), "unknown_payment")
+        paid = content.payment if action == "post" else content
         ensure((asset, paid.payer, paid.payee) == (self.asset, refund.payee, refund.payer), "refund_mismatch")
         refunded = (self.read(("refunded", original), Amount) or 0) + refund.amount
         ensure(refunded <= paid.amount, "exceeds_payment")
@@ -1232,6 +1275,8 @@ def acting_owner(action: str, content: Any) -> Any:
         return content.owner
     if action == "take_over":
         return content.to.owner
+    if action == "allow":
+        return content.account.owner
     if action == "transfer":
         return content.payer.owner
     if action in ("hold", "refund"):
@@ -1239,13 +1284,16 @@ def acting_owner(action: str, content: Any) -> Any:
     return content.payment.payee.owner if action == "post" else None
 
 
-def apply_instruction(put: Any, sender: Any, now: int, pending: PendingWrites) -> None:
+def apply_instruction(put: Any, sender: Any, now: int, pending: PendingWrites, membership: Any) -> None:
     """The rule for a put into an assets namespace."""
     instruction_id = decode_or_refuse(InstructionId, put.key)
     asset, (action, content) = decode_or_refuse(Instruction, put.value)
+    ensure(pending.level >= 6 or action not in LEVEL_6_ACTIONS, "malformed")
     ensure(acting_owner(action, content) in (None, instruction_id.owner), "not_owner")
     ensure(acts_for(sender, instruction_id.owner), "not_owner")
     ensure(pending.entry(put.namespace, put.key) is None, "id_used")
+    if action == "draw":
+        check_listed(content.payer.owner, membership)
     AssetBooks(pending, put.namespace + COMPANION_SUFFIXES["assets"], asset, now).apply(instruction_id, action, content)
 
 
@@ -1258,9 +1306,14 @@ def check_owned_write(operation: Any, sender: Any, pending: PendingWrites) -> No
 
 def check_new_owner(put: Any, sender: Any, membership: Any, pending: PendingWrites) -> None:
     """The rule for a put into the companion of an owned namespace."""
-    variant, name = decode_or_refuse(Owner, put.value)
+    owner = decode_or_refuse(Owner, put.value)
     record = pending.entry(put.namespace, put.key)
     ensure(record is None or acts_for(sender, decode(Owner, record[0])), "not_owner")
+    check_listed(owner, membership)
+
+
+def check_listed(owner: Any, membership: Any) -> None:
+    variant, name = owner
     listed = membership.members if variant == "member" else membership.organisations
     ensure(any(entry.name == name for entry in listed), "unknown_owner")
 
@@ -1393,14 +1446,22 @@ class GovernedState(State):
 
     def apply_with_rules(self, body: Any, version: tuple[int, int], in_force: Block) -> Any:
         """Applies all operations together with their computed records, or none of them. Returns the outcome."""
-        pending = PendingWrites(self.entries, version, body.operations)
+        pending = PendingWrites(self.entries, version, body.operations, self.level)
         for number, (name, operation) in enumerate(body.operations):
             try:
                 if not self.apply_operation(name, operation, body, in_force, pending):
                     return failed("requirement_failed", number)
             except Refusal as refusal:
                 return self.refuse(version[1], number, str(refusal))
+        for number, (name, operation) in enumerate(body.operations):
+            try:
+                self.run_triggered(name, operation, body, in_force, pending)
+            except Refusal as refusal:
+                return self.refuse(version[1], number, str(refusal))
         return self.commit(pending)
+
+    def run_triggered(self, name: str, operation: Any, body: Any, in_force: Block, pending: PendingWrites) -> None:
+        """Runs the rules on the transaction that an operation triggers (section 30). Only `RuledState` has any."""
 
     def apply_operation(self, name: str, operation: Any, body: Any, in_force: Block, pending: PendingWrites) -> bool:
         """Applies one operation of `body`. Returns False for a require whose condition does not hold."""
@@ -1430,7 +1491,7 @@ class GovernedState(State):
         elif kind == "assets":
             if self.level < 4:
                 decode_or_refuse(Level1Instruction, operation.value)
-            apply_instruction(operation, sender, self.header.time, pending)
+            apply_instruction(operation, sender, self.header.time, pending, in_force.membership)
         elif kind == "system":
             ensure(len(body.operations) == 1, "malformed")
             self.apply_request(operation, in_force, pending)
@@ -2139,9 +2200,8 @@ Ring = structure(epoch=u64, ledgers=at_most(64, hash32), former=at_most(64, hash
 Outgoing = structure(
     target=hash32, buckets=at_most(128, Bucket), stage=enum(frozen=nothing, shipped=hash32, emptied=nothing)
 )
-ShardRecord = structure(
-    serving=BucketSet, sent=u64, outgoing=option(Outgoing), received=at_most(256, structure(network=hash32, number=u64))
-)
+Received = at_most(256, structure(network=hash32, number=u64))
+ShardRecord = structure(serving=BucketSet, sent=u64, outgoing=option(Outgoing), received=Received)
 Batch = at_most(1024, structure(key=blob, value=blob))
 
 RuleList = at_most(64, structure(name=text, prefix=blob, on=u8, check=text, message=text))
@@ -2159,11 +2219,13 @@ SystemRequest = structure(
         set_ring=structure(namespace=namespace, ring=Ring),
         allow_controls=structure(namespace=namespace),
         set_rules=structure(namespace=namespace, rules=RuleList),
+        give_up=structure(namespace=namespace, before=ShardRecord, buckets=BucketSet, sent=u64, received=Received),
     ),
 )
 ApprovedSystemRequest = structure(request=SystemRequest, approvals=approvals)
 SYSTEM_ACTION_LEVELS = {
-    "link": 2, "unlink": 2, "end_intent": 2, "shard": 3, "set_ring": 3, "allow_controls": 4, "set_rules": 5
+    "link": 2, "unlink": 2, "end_intent": 2, "shard": 3, "set_ring": 3, "allow_controls": 4, "set_rules": 5,
+    "give_up": 6,
 }
 
 SystemStep = enum(
@@ -2180,6 +2242,7 @@ SystemStep = enum(
         proof=blob,
         record=ShardRecord,
     ),
+    discard=structure(namespace=namespace, done=at_most(128, Bucket), rest=BucketSet),
 )
 
 
@@ -2294,13 +2357,13 @@ def computed_keys(put: Any, to_lock: bool) -> list[bytes]:
     return [encode(RecordKey, record) for record in records]
 
 
-def level_4_keys(put: Any) -> list[bytes]:
-    """The records on which a lock stops an instruction of level 4."""
+def level_4_keys(put: Any, level: int = 4) -> list[bytes]:
+    """The records on which a lock stops an instruction of level 4 or higher, in a block of this level."""
     instruction = decode_or_none(InstructionId, put.key) and decode_or_none(Instruction, put.value)
     if not instruction:
         return []
     asset, (action, content) = instruction
-    if action in ("order", "take_over"):
+    if action in ("order", "take_over") or (action == "draw" and level >= 6):
         accounts = content[:2]
     elif action == "refund":
         accounts = content.payment[:2]
@@ -2458,7 +2521,7 @@ class LinkedState(GovernedState):
         if self.is_linked and name != "require" and operation.namespace != SYSTEM_NAMESPACE:
             self.check_unlocked(operation.namespace, operation.key)
             if name == "put" and self.policies.get(operation.namespace) == "assets":
-                balances = level_4_keys(operation) if self.level >= 4 else []
+                balances = level_4_keys(operation, self.level) if self.level >= 4 else []
                 for key in computed_keys(operation, to_lock=False) + balances:
                     self.check_unlocked(operation.namespace + COMPANION_SUFFIXES["assets"], key)
         return self.apply_unlocked(name, operation, body, in_force, pending)
@@ -2538,7 +2601,9 @@ class SystemRules:
             ensure(self.state.policies.get(content.namespace) == "assets", "not_assets")
         elif action == "set_rules":
             check_not_reserved(content.namespace)
-            compile_rules(content.rules)
+            compile_rules(content.rules, self.state.level)
+        elif action == "give_up":
+            self.check_give_up(*content)
 
     @staticmethod
     def request_effects(action: str, content: Any) -> list[Any]:
@@ -2556,6 +2621,14 @@ class SystemRules:
             return [system_put(system_key("controls", content.namespace), b"")]
         if action == "set_rules":
             return [system_put(system_key("rules", content.namespace), encode(RuleList, content.rules))]
+        if action == "give_up":
+            name, before, buckets, sent, received = content
+            record = encode(ShardRecord, (before.serving - buckets, sent, None, received))
+            return [
+                system_put(system_key("shard", name), record),
+                system_delete(system_key("transit", name)),
+                system_put(system_key("discard", name, ""), encode(BucketSet, buckets)),
+            ]
         effects = [system_put(system_key("ring", content.namespace), encode(Ring, content.ring))]
         if action == "shard":
             record = encode(ShardRecord, (content.serving, 0, None, []))
@@ -2585,6 +2658,9 @@ class SystemRules:
         elif kind == "move":
             ensure(self.state.level >= 3, "malformed")
             self.check_move(step)
+        elif kind == "discard":
+            ensure(self.state.level >= 6, "malformed")
+            self.check_discard(*step)
         else:
             intent = step.intent if kind in ("decide", "finish") else step.signed.intent
             ensure(is_within_limits(intent), "malformed")
@@ -2687,13 +2763,15 @@ class SystemRules:
                 ensure(not others or any(self.may_lock(party, *place) for party in parties), "no_consent")
                 ensure(not others or state.level < 4 or self.is_lockable(intent, *place), "no_consent")
                 state.check_unlocked(*place)
-        discarded = PendingWrites(state.entries, self.version, operations_on(intent, self.here))
-        for leg in legs:
-            body = self.body._replace(sender=leg.signer, operations=leg.operations)
-            for name, operation in leg.operations:
-                if name == "put" and state.policies.get(operation.namespace) == "assets":
-                    decode_or_refuse(Level1Instruction, operation.value)
-                ensure(state.apply_unlocked(name, operation, body, self.in_force, discarded), "condition_failed")
+        discarded = PendingWrites(state.entries, self.version, operations_on(intent, self.here), state.level)
+        bodies = [self.body._replace(sender=leg.signer, operations=leg.operations, memo=b"") for leg in legs]
+        operations = [(name, operation, body) for body in bodies for name, operation in body.operations]
+        for name, operation, body in operations:
+            if name == "put" and state.policies.get(operation.namespace) == "assets":
+                decode_or_refuse(Level1Instruction, operation.value)
+            ensure(state.apply_unlocked(name, operation, body, self.in_force, discarded), "condition_failed")
+        for name, operation, body in operations:
+            state.run_triggered(name, operation, body, self.in_force, discarded)
 
     def is_lockable(self, intent: Any, name: str, key: bytes) -> bool:
         """Section 25: False for a frozen account's balance, and for a hold's record that no leg here writes."""
@@ -2762,6 +2840,7 @@ class SystemRules:
         ensure(len(encode(listing(Operation), self.body.operations[3:])) <= 204_800, "malformed")
         own = self.state.record(ShardRecord, "shard", name)
         ensure(own, "not_sharded")
+        ensure(self.state.record(BucketSet, "discard", name, "") is None, "out_of_turn")
         ring = self.state.record(Ring, "ring", name)
         if move.kind == "freeze":
             ensure(move.record == self.after_freeze(move, own, ring), "out_of_turn")
@@ -2829,9 +2908,32 @@ class SystemRules:
             state.check_unlocked(name, key)
             ensure(is_met(("value", value), state.entries.get((name, key))), "condition_failed")
         if not batch:
-            starts = [bucket.to_bytes(2, "big") for bucket in buckets]
-            locks = [system_key("lock", name, start, "") for start in starts]
-            ensure(not (state.had_prefix(name, *starts) or state.had_prefix(SYSTEM_NAMESPACE, *locks)), "not_empty")
+            self.check_emptied(name, buckets)
+
+    def check_emptied(self, name: str, buckets: list[int]) -> None:
+        state, starts = self.state, [bucket.to_bytes(2, "big") for bucket in buckets]
+        locks = [system_key("lock", name, start, "") for start in starts]
+        ensure(not (state.had_prefix(name, *starts) or state.had_prefix(SYSTEM_NAMESPACE, *locks)), "not_empty")
+
+    # Giving up buckets (section 30)
+
+    def check_give_up(self, name: str, before: Any, buckets: frozenset[int], sent: int, received: list[Any]) -> None:
+        ensure(self.state.record(ShardRecord, "shard", name) == before, "out_of_turn")
+        ensure(self.state.record(BucketSet, "discard", name, "") is None, "out_of_turn")
+        ensure(not self.state.had_prefix(SYSTEM_NAMESPACE, system_key("discard", name, "")), "out_of_turn")
+        moving, numbers = set(before.outgoing.buckets if before.outgoing else []), dict(received)
+        ensure(buckets and buckets - before.serving == moving, "malformed")
+        ensure(is_sorted([network for network, _ in received]) and sent >= before.sent, "malformed")
+        ensure(all(numbers.get(network, 0) >= number for network, number in before.received), "malformed")
+
+    def check_discard(self, name: str, done: list[int], rest: frozenset[int]) -> None:
+        key, stale = system_key("discard", name, ""), [operation.key for _, operation in self.body.operations[3:]]
+        effect = system_put(key, encode(BucketSet, rest)) if rest else system_delete(key)
+        self.check_form(system_key("step", "discard", name), [effect, *(("delete", (name, each)) for each in stale)])
+        ensure(is_sorted(done) and all(bucket_of_stored(each) in rest for each in stale), "malformed")
+        ensure(self.state.had_prefix(SYSTEM_NAMESPACE, key) and rest.isdisjoint(done), "out_of_turn")
+        ensure(self.state.record(BucketSet, key.decode()) == rest.union(done), "out_of_turn")
+        self.check_emptied(name, done)
 
 
 # --- Section 27: the values of the rule language --------------------------------------------------------------------
@@ -3052,8 +3154,8 @@ class CelPattern:
     An atom is an anchor, a class as (is negated, ranges), or a group as a list of branches. A branch is a list of
     (atom, least count, greatest count or None)."""
 
-    def __init__(self, source: str) -> None:
-        self.source, self.at = source, 0
+    def __init__(self, source: str, level: int = 5) -> None:
+        self.source, self.at, self.level = source, 0, level
         self.branches, self.size = self.read_group(0)
         compiles_if(self.at == len(source) and self.size <= 1024)
 
@@ -3075,13 +3177,13 @@ class CelPattern:
                 branches[-1].append((anchor[0], 1, 1))
             else:
                 atom, size = self.read_atom(depth)
-                least, most, size = self.read_repeat(size)
+                least, most, size = self.read_repeat(size, overhead=int(self.level < 6 or type(atom) is list))
                 branches[-1].append((atom, least, most))
             total += size
         return branches, total
 
     def read_atom(self, depth: int) -> tuple[Any, int]:
-        if self.take(r"\("):
+        if self.take(r"\((\?:)?" if self.level >= 6 else r"\("):
             branches, size = self.read_group(depth + 1)
             compiles_if(self.take(r"\)"))
             return branches, size + 1
@@ -3089,7 +3191,9 @@ class CelPattern:
             items = [self.read_item(hyphen="-")]
             while not self.take(r"\]"):
                 items.append(self.read_item(hyphen=r"-(?=\])"))
-            return (opening[0] == "[^", [span for item in items for span in item]), len(items)
+            spans = [span for item in items for span in item]
+            size = max(1, sum(not span.isascii() for span in spans)) if self.level >= 6 else len(items)
+            return (opening[0] == "[^", list(dict.fromkeys(spans))), size
         found = self.take(rf"\\[dws]|{PATTERN_ESCAPED}|[^\\\]{{}}*+?]")
         compiles_if(found)
         return (True, ["\n\n"]) if found[0] == "." else (False, PATTERN_SETS.get(found[0], [found[0][-1] * 2])), 1
@@ -3102,14 +3206,16 @@ class CelPattern:
         compiles_if(found and found[1][-1] <= found[0][-1])
         return [found[1][-1] + found[0][-1]]
 
-    def read_repeat(self, size: int) -> tuple[int, int | None, int]:
-        """Returns the least and the greatest count of an atom of this size, and its size with the repeat."""
+    def read_repeat(self, size: int, overhead: int) -> tuple[int, int | None, int]:
+        """Returns the least and the greatest count of an atom of this size, and its size with the repeat.
+
+        In braces, each copy of the atom adds `overhead` to that size."""
         if found := self.take("[*+?]"):
             return int(found[0] == "+"), 1 if found[0] == "?" else None, size + 1
         if found := self.take(rf"\{{{PATTERN_COUNT}(,{PATTERN_COUNT}?)?\}}"):
             least, greatest = int(found[1]), int(found[3] or found[1])
             compiles_if(least <= greatest <= 256)
-            return least, None if found[2] == "," else greatest, (size + 1) * max(1, greatest)
+            return least, None if found[2] == "," else greatest, (size + overhead) * max(1, greatest)
         return 1, 1, size
 
     def automaton(self) -> list[tuple[Any, list[int]]]:
@@ -3188,6 +3294,8 @@ CEL_FUNCTIONS = {
     "matches": 2, "get": 2, "raw": 2,
 }
 CEL_METHODS = {"size": 1, "contains": 2, "startsWith": 2, "endsWith": 2, "split": 2, "matches": 2}
+LEVEL_6_FUNCTIONS = CEL_FUNCTIONS | {"sha256": 1, "changes": 2, "paid": 4}
+LEVEL_6_METHODS = CEL_METHODS | {"lowerAscii": 1, "upperAscii": 1, "sum": 1, "distinct": 1}
 
 # `kind` is an operator, the name of a call, or a word such as "literal". `content` is a literal's value, the name of a
 # field or a variable, or a pattern.
@@ -3215,10 +3323,12 @@ def make_node(kind: str, operands: list[Expression], content: Any = None) -> Exp
 class CelParser:
     """A recursive descent parser. A token's kind is its text for punctuation and keywords, and otherwise its group."""
 
-    def __init__(self, source: str, variables: Container[str]) -> None:
+    def __init__(self, source: str, variables: Container[str], level: int = 5) -> None:
         self.tokens = [token for token in CEL_TOKEN.finditer(source) if token.lastgroup]
         self.kinds = [token["symbol"] or str(token.lastgroup) for token in self.tokens] + ["end"]
-        self.at, self.nesting, self.variables = 0, 0, variables
+        self.at, self.nesting, self.variables, self.protocol_level = 0, 0, variables, level
+        self.functions = LEVEL_6_FUNCTIONS if level >= 6 else CEL_FUNCTIONS
+        self.methods = LEVEL_6_METHODS if level >= 6 else CEL_METHODS
         self.macro_variables: list[str] = []
 
     def is_next(self, *kinds: str) -> bool:
@@ -3319,20 +3429,20 @@ class CelParser:
             compiles_if(len(body) == 1 and variable not in CEL_RESERVED)
             return make_node(name, receiver + body, variable)
         node = make_node(name, receiver + self.contents(")"))
-        compiles_if((CEL_METHODS if receiver else CEL_FUNCTIONS).get(name) == len(node.operands))
+        compiles_if((self.methods if receiver else self.functions).get(name) == len(node.operands))
         last = node.operands[-1]
         if name == "has":
             compiles_if(last.kind == "select")
             return node._replace(operands=last.operands, content=last.content)
         if name == "matches":
             compiles_if(last.kind == "literal" and type(last.content) is CelString)
-            return node._replace(content=CelPattern(last.content.decode()))
+            return node._replace(content=CelPattern(last.content.decode(), self.protocol_level))
         return node
 
 
-def compile_check(source: str, variables: Container[str]) -> Expression:
+def compile_check(source: str, variables: Container[str], level: int = 5) -> Expression:
     compiles_if(len(source.encode()) <= 4096)
-    parser = CelParser(source, variables)
+    parser = CelParser(source, variables, level)
     root = parser.expression()
     compiles_if(parser.is_next("end") and root.depth <= 64)
     return root
@@ -3353,6 +3463,8 @@ CEL_PLAIN_CALLS: dict[str, Callable[..., Any]] = {
     "decimal": to_decimal,
     "bool": to_bool,
     "unix_ms": unix_ms,
+    "lowerAscii": lambda a: CelString(typed(a, CelString).lower()),
+    "upperAscii": lambda a: CelString(typed(a, CelString).upper()),
 }
 
 
@@ -3378,7 +3490,7 @@ def element_of(collection: Any, index: Any) -> Any:
 class CelEvaluator:
     """Evaluates compiled checks. An exhausted budget and an undeclared read raise `Refusal`, which nothing absorbs.
 
-    `inputs` has the methods `variable` and `read` of `RuleInputs`."""
+    `inputs` has the methods `variable`, `read`, `changes` and `paid` of `RuleInputs`."""
 
     def __init__(self, inputs: Any, budget: Budget) -> None:
         self.inputs, self.charge = inputs, budget.charge
@@ -3435,7 +3547,7 @@ class CelEvaluator:
         return built
 
     def apply(self, kind: str, content: Any, values: list[Any]) -> Any:
-        """Steps 3 and 4 for a node with one or two operands."""
+        """Steps 3 and 4 for an operator or a function."""
         a, b = values[0], values[-1]
         match kind:
             case "select" | "has":
@@ -3476,57 +3588,97 @@ class CelEvaluator:
                 return string
             case "get" | "raw":
                 return self.inputs.read(typed(a, CelString).decode(), typed(b, CelString, bytes), kind == "get")
+            case "sha256":
+                self.charge(32 + len(typed(a, CelString, bytes)) // 4)
+                return cel_value(hashlib.sha256(a).hexdigest())
+            case "sum":
+                self.charge(typed(a, CelList).weight)
+                return functools.reduce(functools.partial(calculate, "+"), a, 0)
+            case "distinct":
+                self.charge(typed(a, CelList).weight * len(a).bit_length())
+                return CelList(first for _, first in dict.fromkeys(lookup_key(typed(each, *CEL_RANKS)) for each in a))
+            case "changes":
+                return self.build(self.inputs.changes(typed(a, CelString).decode(), typed(b, CelString, bytes)))
+            case "paid":
+                return self.inputs.paid(*map(typed, values, (CelString, CelString, CelMap, CelString)))
         return CEL_PLAIN_CALLS[kind](*values)
 
 
-# --- Section 26: application rules ----------------------------------------------------------------------------------
+# --- Sections 26 and 30: application rules --------------------------------------------------------------------------
 
 RULE_VARIABLES = "op", "key", "old", "old_raw", "new", "new_raw", "sender", "time"
-WRITE_KIND_BITS = {"create": 1, "update": 2, "delete": 4}
+WRITE_KIND_BITS = {"create": 1, "update": 2, "delete": 4, "claim": 8, "hand-over": 16, "allow": 64}
+ON_TRANSACTION = 32
 
 
-def compile_rules(rules: list[Any]) -> list[Any]:
-    """The rules with each check compiled. Refuses a list that is not valid."""
+def compile_rules(rules: list[Any], level: int = 5) -> list[Any]:
+    """The rules with each check compiled for blocks of this level. Refuses a list that is not valid there."""
     ensure(len(encode(RuleList, rules)) <= 32_768 and len({rule.name for rule in rules}) == len(rules), "malformed")
     for name, prefix, on, _, message in rules:
-        ensure(re.fullmatch("[a-z0-9_-]{1,64}", name) and 1 <= on <= 7, "malformed")
+        ensure(re.fullmatch("[a-z0-9_-]{1,64}", name) and 1 <= on <= (127 if level >= 6 else 7), "malformed")
+        ensure(on == ON_TRANSACTION or not on & ON_TRANSACTION, "malformed")
+        ensure(not (on & WRITE_KIND_BITS["allow"] and prefix), "malformed")
         ensure(len(prefix) <= 1024 and len(message.encode()) <= 256, "malformed")
+    variables = (*RULE_VARIABLES, "memo") if level >= 6 else RULE_VARIABLES
     try:
-        return [rule._replace(check=compile_check(rule.check, RULE_VARIABLES)) for rule in rules]
+        return [rule._replace(check=compile_check(rule.check, variables, level)) for rule in rules]
     except CompileError:
         raise Refusal("malformed") from None
 
 
-def instruction_fields(asset: str, action: str, content: Any) -> dict[str, Any]:
+def account_fields(account: Any) -> dict[str, Any]:
+    return {"owner": ":".join(account.owner), "label": account.label}
+
+
+def instruction_fields(put: Any, level: int) -> dict[str, Any]:
     """The variable `new` in an assets namespace."""
-
-    def account(of: Any) -> dict[str, Any]:
-        return {"owner": ":".join(of.owner), "label": of.label}
-
+    asset, (action, content) = decode(Instruction, put.value)
     new: dict[str, Any] = {"asset": asset, "action": action.replace("_", "")}
-    if action in ("transfer", "hold", "post", "refund"):
-        payer, payee, amount = content if action == "transfer" else content.payment
-        new |= {"from": account(payer), "to": account(payee), "amount": make_decimal(amount)}
+    if action in ("transfer", "draw", "hold", "post", "refund"):
+        payer, payee, amount = content if action in ("transfer", "draw") else content.payment
+        new |= {"from": account_fields(payer), "to": account_fields(payee), "amount": make_decimal(amount)}
     elif action in ("define", "take_over"):
-        new["account"] = account(content.issuer if action == "define" else content.to)
+        new["account"] = account_fields(content.issuer if action == "define" else content.to)
+    elif action == "allow":
+        new |= {"account": account_fields(content.account), "spender": ":".join(content.spender)}
+        new |= {"limit": make_decimal(content.grant.limit), "deadline": min(content.grant.deadline, 2**63 - 1)}
     elif content:
-        new["account"] = account(content)
+        new["account"] = account_fields(content)
     if action == "hold":
         new["deadline"] = min(content.deadline, 2**63 - 1)
+    elif action == "draw":
+        new |= {"action": "transfer", "spender": ":".join(decode(InstructionId, put.key).owner)}
+    elif action == "post" and level >= 6:
+        new["hold"] = content.hold
+    elif action == "refund" and level >= 6:
+        new["original"] = content.original.id
     return new
 
 
-class RuleInputs:
-    """What the rules of one put or delete can see. Create it before the operation has any effect."""
+def instruction_kind(put: Any) -> str | None:
+    """The kind of a write in an assets namespace, or None if it runs no rules."""
+    action, content = decode(Instruction, put.value).action
+    if action == "allow":
+        return "allow" if content.grant else None
+    return None if action in ("void", "freeze", "order") else "create"
 
-    def __init__(self, state: LinkedState, operation: Any, sender: Any, pending: PendingWrites) -> None:
-        self.sharded, self.pending = state.sharded, pending
+
+def json_steps(data: bytes) -> int:
+    return 2 * sum(map(data.count, b",:[{\\")) + len(data) // 8
+
+
+class RuleInputs:
+    """What a rule on a transaction can see or, after `add_write`, the rules of one put or delete.
+
+    Reads give the values that the keys have when this is created."""
+
+    def __init__(self, state: "RuledState", body: Any, in_force: Block, pending: PendingWrites) -> None:
+        self.state, self.pending, sender = state, pending, in_force.members[body.sender]
         self.entries = ChainMap(dict(pending.changes), state.entries)
-        self.place, self.new_raw = (operation.namespace, operation.key), getattr(operation, "value", None)
-        self.plain_key = operation.key[2:] if operation.namespace in state.sharded else operation.key
-        self.kind = "delete" if self.new_raw is None else "update" if self.entries.get(self.place) else "create"
+        self.place: tuple[str, bytes] | None = None
+        self.new_raw: bytes | None = None
+        self.text_variables = {"memo": body.memo}  # As bytes, which need not be UTF-8.
         self.uncharged_variables = {
-            "op": cel_value(self.kind),
             "sender": cel_value({"member": sender.name, "organisation": sender.organisation, "roles": sender.roles}),
             "time": min(state.header.time, 2**63 - 1),
         }
@@ -3534,16 +3686,37 @@ class RuleInputs:
         self.charged: set[tuple[str, bytes] | None] = set()
         self.parsed: dict[tuple[str, bytes] | None, Any] = {}
 
+    def add_write(self, operation: Any, namespace_kind: str | None) -> str | None:
+        """Adds the variables of a write that has passed its policy. Returns its kind, or None if it runs no rules."""
+        self.place, self.new_raw = (operation.namespace, operation.key), getattr(operation, "value", None)
+        old, variables = self.entries.get(self.place), self.uncharged_variables
+        kind: str | None = "delete" if self.new_raw is None else "update" if old else "create"
+        if namespace_kind == "assets" and (kind := instruction_kind(operation)):
+            variables["new"] = cel_value(instruction_fields(operation, self.state.level))
+        elif namespace_kind == ".owner":
+            kind = "hand-over" if old else "claim"
+            for name, record in ("old", old and old[0]), ("new", self.new_raw):
+                variables[name] = record and cel_value({"owner": ":".join(decode(Owner, record))})
+        variables["op"], self.text_variables["key"] = cel_value(kind), self.state.plain_key(operation)
+        return kind
+
+    def enforce(self, rule: Any) -> None:
+        try:
+            evaluates_if(CelEvaluator(self, self.pending.budget).evaluate(rule.check, {}) is True)
+        except EvaluationError:
+            raise Refusal("rule_failed") from None
+
     def variable(self, name: str) -> Any:
         if name in self.uncharged_variables:
             return self.uncharged_variables[name]
-        if name == "key":
-            return to_string(self.plain_key)
+        if name in self.text_variables:
+            return to_string(self.text_variables[name])
+        evaluates_if(self.place)
         return self.use(self.place if name.startswith("old") else None, as_json=not name.endswith("_raw"))
 
     def read(self, name: str, key: bytes, as_json: bool) -> Any:
         """Evaluates `get` or `raw`."""
-        place = name, bucket_of(key).to_bytes(2, "big") + key if name in self.sharded else key
+        place = name, bucket_of(key).to_bytes(2, "big") + key if name in self.state.sharded else key
         ensure(key and place in self.pending.declared, "undeclared_read")
         return self.use(place, as_json)
 
@@ -3557,44 +3730,87 @@ class RuleInputs:
         if not as_json:
             return data
         if place not in self.parsed:
-            self.pending.budget.charge(2 * sum(map(data.count, b",:[{\\")) + len(data) // 8)
+            self.pending.budget.charge(json_steps(data))
             self.parsed[place] = read_json(data)
         evaluates_if(self.parsed[place] is not None)
         return self.parsed[place]
 
+    def changes(self, name: str, prefix: bytes) -> Iterator[Any]:
+        evaluates_if(self.place is None)
+        start = 2 if name in self.state.sharded else 0
+        keys = {each.key for verb, each in self.pending.declaring if verb != "require" and each.namespace == name}
+        for plain, stored in sorted((key[start:], key) for key in keys if key.startswith(prefix, start)):
+            self.pending.budget.charge(4 + len(plain) // 16)
+            change: dict[str, Any] = {"key": to_string(plain), "old": None, "new": None}
+            for field, entries in ("old", self.state.entries), ("new", self.entries):
+                if entry := entries.get((name, stored)):
+                    self.pending.budget.charge(len(entry[0]) // 16 + json_steps(entry[0]))
+                    change[field] = read_json(entry[0])
+                    evaluates_if(change[field] is not None)
+            yield cel_value(change)
+
+    def paid(self, name: bytes, asset: bytes, to: CelMap, payment_id: bytes) -> Decimal:
+        typed(element_of(to, cel_value("owner")), CelString)
+        typed(element_of(to, cel_value("label")), CelString, type(None))
+        evaluates_if(len(to) == 2 and self.state.policies.get(name.decode()) == "assets")
+        total = 0
+        for instruction in self.pending.instructions.get((name.decode(), payment_id), []):
+            self.pending.budget.charge(16)
+            action, payment = instruction.action
+            is_payment = action in ("transfer", "draw") and instruction.asset.encode() == asset
+            if is_payment and are_equal(cel_value(account_fields(payment.payee)), to):
+                total += payment.amount
+        return make_decimal(total)
+
 
 class RuledState(LinkedState):
-    """A state with the application rules of level 5."""
+    """A state with the application rules of levels 5 and 6."""
 
     def __init__(self, version: int) -> None:
         super().__init__(version)
         self.rules: dict[str, list[Any]] = {}  # The compiled lists of the current block, by namespace.
 
     def execute(self, header: Any, transactions: list[Transaction], in_force: Block) -> list[Any]:
+        level = self.level
         outcomes = super().execute(header, transactions, in_force)
-        for name, key in self.replaced:
-            if name == SYSTEM_NAMESPACE and key.startswith(b"rules/"):
-                self.rules[key.removeprefix(b"rules/").decode()] = compile_rules(self.record(RuleList, key.decode()))
+        changed = {key for name, key in self.replaced if name == SYSTEM_NAMESPACE and key.startswith(b"rules/")}
+        if self.level != level:  # The sizes of patterns depend on the level.
+            changed |= {system_key("rules", name) for name in self.rules}
+        for key in map(bytes.decode, changed):
+            self.rules[key.removeprefix("rules/")] = compile_rules(self.record(RuleList, key), self.level)
         return outcomes
+
+    def plain_key(self, operation: Any) -> Any:
+        if self.policies.get(operation.namespace) == "assets":
+            return decode(InstructionId, operation.key).id.encode()
+        return operation.key[2:] if operation.namespace in self.sharded else operation.key
 
     def apply_rule(self, operation: Any, body: Any, in_force: Block, pending: PendingWrites) -> None:
         """Checks a put or a delete by its namespace's policy, and then by its rule list."""
-        if not self.rules.get(operation.namespace):
-            return super().apply_rule(operation, body, in_force, pending)
-        inputs = RuleInputs(self, operation, in_force.members[body.sender], pending)
+        namespace_kind, base = self.kinds.get(operation.namespace, (None, operation.namespace))
+        rules = self.rules.get(base, [])
+        inputs = RuleInputs(self, body, in_force, pending) if rules else None
         super().apply_rule(operation, body, in_force, pending)
-        if self.policies.get(operation.namespace) == "assets":
-            asset, (action, content) = decode(Instruction, operation.value)
-            if action in ("void", "freeze", "order"):
-                return
-            inputs.plain_key = decode(InstructionId, operation.key).id.encode()
-            inputs.uncharged_variables["new"] = cel_value(instruction_fields(asset, action, content))
-        for rule in self.rules[operation.namespace]:
-            if rule.on & WRITE_KIND_BITS[inputs.kind] and inputs.plain_key.startswith(rule.prefix):
-                try:
-                    evaluates_if(CelEvaluator(inputs, pending.budget).evaluate(rule.check, {}) is True)
-                except EvaluationError:
-                    raise Refusal("rule_failed") from None
+        if namespace_kind == "assets" and self.level >= 6:
+            action, content = decode(Instruction, operation.value).action
+            if action == "draw" or (action == "allow" and content.grant):
+                ensure(any(rule.on & WRITE_KIND_BITS["allow"] for rule in rules), "allowances_off")
+        if inputs and (kind := inputs.add_write(operation, namespace_kind)):
+            for rule in rules:
+                if rule.on & WRITE_KIND_BITS[kind] and inputs.text_variables["key"].startswith(rule.prefix):
+                    inputs.enforce(rule)
+
+    def run_triggered(self, name: str, operation: Any, body: Any, in_force: Block, pending: PendingWrites) -> None:
+        rules = [rule for rule in self.rules.get(operation.namespace, []) if rule.on == ON_TRANSACTION]
+        if not rules or name == "require":
+            return
+        if self.policies.get(operation.namespace) == "assets" and instruction_kind(operation) != "create":
+            return
+        for rule in rules:
+            run = body.sender, operation.namespace, rule.name
+            if run not in pending.finished_rules and self.plain_key(operation).startswith(rule.prefix):
+                pending.finished_rules.add(run)
+                RuleInputs(self, body, in_force, pending).enforce(rule)
 
 
 # --- Section 16: evidence -------------------------------------------------------------------------------------------
@@ -3941,8 +4157,19 @@ def level_4_text(action: str, content: Any, asset: str, definition: Any) -> str:
     return f"nomination of {account_text(content)} as the issuer of {asset}"
 
 
+def allowance_text(allow: Any, asset: str, definition: Any) -> str:
+    parties = f"for {account_text((allow.spender, None))} on the account {account_text(allow.account)}"
+    if allow.grant is None:
+        return f"revocation of the allowance in {asset} {parties}"
+    return f"allowance of {money_text(allow.grant.limit, asset, definition)} {parties}"
+
+
 def action_text(instruction: Any, definition: Any) -> str:
     asset, (action, content) = name_text(instruction.asset), instruction.action
+    if action == "allow":
+        return allowance_text(content, asset, definition)
+    if action == "draw":
+        return f"payment of {payment_text(content, asset, definition)}"
     if action not in LEVEL_1_ACTIONS:
         return level_4_text(action, content, asset, definition)
     if action == "define":
@@ -3969,7 +4196,8 @@ def instruction_text(found: FoundInstruction) -> str:
         place += f", issuer {account_text(found.definition.issuer)}"
     else:
         place += "; the transaction does not show that this namespace enforces assets"
-    return f"{action_text(found.instruction, found.definition)} ({place})"
+    spender = f", drawn by {account_text((found.id.owner, None))}" if found.instruction.action[0] == "draw" else ""
+    return f"{action_text(found.instruction, found.definition)}{spender} ({place})"
 
 
 def failure_text(reason: str, number: int | None, operations: list[Any]) -> str:
