@@ -4,18 +4,21 @@
 //! as the hostile one has operations. The result is the median ratio of their CPU times. A block whose transactions
 //! exhaust their budget writes nothing; one that stopped just short of that would cost at most one plain block more.
 
-use quipu_crypto::id::{Incarnation, Term, TimeMs};
-use quipu_fixtures::generated::names::{approvals, rights};
+use quipu_crypto::id::{Incarnation, TimeMs};
+use quipu_fixtures::generated::chain::{ExportedChain, grant};
+use quipu_fixtures::generated::names::{CAROL, approvals, member, namespace, put_bytes};
+use quipu_fixtures::linked::pay;
 use quipu_ledger::codec;
-use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level, Upgrade};
+use quipu_ledger::governance::{Approved, GovernanceAction, GovernanceRequest, Level};
 use quipu_ledger::intent::{Intent, Leg, SignedIntent};
-use quipu_ledger::limits::BLOCK_CUT_BYTES;
+use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_DISCARD_BUCKETS, MAX_MEMO_BYTES};
 use quipu_ledger::membership::Grant;
 use quipu_ledger::operation::{Condition, Namespace, Operation};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Outcome;
-use quipu_ledger::rule_list::{NamedRule, RuleList};
+use quipu_ledger::rule_list::{NamedRule, RuleList, Trigger};
 use quipu_ledger::rules::ChainTip;
+use quipu_ledger::shard::{Bucket, BucketSet, DiscardStep};
 use quipu_ledger::step::Step;
 use quipu_ledger::store::{Executor, LogChange, Store};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
@@ -38,6 +41,10 @@ struct Ledger {
     requests: u64,
     transactions: u128,
     plain_keys: usize,
+    /// The `on` of new rules.
+    on: u8,
+    /// The memo of hostile transactions.
+    memo: Vec<u8>,
 }
 
 fn key(number: usize) -> String {
@@ -68,43 +75,37 @@ fn unsorted_fields(steps: usize, digits: usize) -> String {
 
 impl Ledger {
     fn create(dir: &std::path::Path, rounds: usize) -> Self {
-        let mut membership = fixture::membership(1);
-        let names = (0..MANY).map(key).chain([RULED, PLAIN].map(str::to_owned));
-        membership
-            .namespaces
-            .extend(names.map(|name| rights(&name, &[Grant::Everyone])));
-        membership.namespaces.sort_by(|a, b| a.name.cmp(&b.name));
-        for member in &mut membership.members {
-            member.roles = (0..64).map(|number| format!("role-{number:058}")).collect();
+        let mut chain = ExportedChain::new(2, |membership| {
+            for name in (0..MANY).map(key).chain([RULED, PLAIN].map(str::to_owned)) {
+                grant(membership, &name, &[Grant::Everyone]);
+            }
+            for member in &mut membership.members {
+                member.roles = (0..64).map(|number| format!("role-{number:058}")).collect();
+            }
+        });
+        chain.send([(CAROL, chain.upgrade(Level::APPLICATIONS.0).to_put())]);
+        chain.add_policies();
+        let store = Store::create(dir, chain.tip.network(), &chain.blocks[0], Incarnation::default()).unwrap();
+        let mut executor = Executor::open(&store).unwrap();
+        for block in &chain.blocks[1..] {
+            store.write_log(&[LogChange::Append(block.clone())], true).unwrap();
+            executor.execute(block).unwrap();
         }
-        let genesis = fixture::genesis(1, membership);
-        let network = genesis.header().network;
-        let store = Store::create(dir, network, &genesis, Incarnation::default()).unwrap();
-        let (mut executor, tip) = (Executor::open(&store).unwrap(), ChainTip::genesis(&genesis).unwrap());
-        let opening = fixture::opening(&tip, Term(1), 0, &[0]);
-        store.write_log(&[LogChange::Append(opening.clone())], true).unwrap();
-        executor.execute(&opening).unwrap();
-        let mut ledger = Self {
+        Self {
             store,
             executor: Some(executor),
-            tip: tip.check(&opening).unwrap(),
+            requests: chain.next_sequence(),
+            tip: chain.tip,
             rounds,
-            requests: 0,
             transactions: 0,
             plain_keys: 0,
-        };
-        let request = Upgrade {
-            network,
-            level: Level::RULES,
-            expires_at: TimeMs(u64::MAX),
-        };
-        let approvals = approvals(&request.hash(), 2);
-        ledger.apply(vec![Approved { request, approvals }.to_put()]);
-        ledger
+            on: 7,
+            memo: Vec::new(),
+        }
     }
 
     /// Executes a block of as many `transactions` as fit into `bytes`. Returns its CPU time in seconds, its size, and
-    /// how many transactions a rule refused. All others must be applied.
+    /// how many transactions a rule refused or were out of turn. All others must be applied.
     fn execute(&mut self, bytes: usize, transactions: impl Iterator<Item = Vec<Operation>>) -> (f64, usize, usize) {
         let expires_at = self.tip.header().time.plus(30_000);
         let model = fixture::transaction(self.tip.network(), 0, 0, expires_at, vec![delete(PLAIN, "0")]);
@@ -115,7 +116,7 @@ impl Ledger {
             let body = TransactionBody {
                 nonce,
                 operations,
-                memo: Vec::new(),
+                memo: self.memo.clone(),
                 ..*model.body()
             };
             // The store checks no signature.
@@ -141,7 +142,7 @@ impl Ledger {
         let refused = executor
             .details()
             .iter()
-            .filter(|(_, detail)| *detail == Detail::RuleFailed);
+            .filter(|(_, detail)| matches!(detail, Detail::RuleFailed | Detail::OutOfTurn));
         assert_eq!(refused.count(), failed, "{:?}", executor.details().first());
         (time, size, failed)
     }
@@ -154,7 +155,7 @@ impl Ledger {
         let rules = checks.iter().enumerate().map(|(number, check)| NamedRule {
             name: key(number),
             prefix: Vec::new(),
-            on: 7,
+            on: self.on,
             check: check.clone(),
             message: self.requests.to_string(),
         });
@@ -196,7 +197,9 @@ impl Ledger {
                     .map(|number| put(PLAIN, &format!("{number:06x}"), ""))
                     .collect()
             });
+            let memo = std::mem::take(&mut self.memo);
             let (plain_time, plain_size, _) = self.execute(size, plain);
+            self.memo = memo;
             times.push(time * 1e3);
             ratios.push(time / size as f64 / (plain_time / plain_size as f64));
             (self.plain_keys, refused) = (next, count);
@@ -282,6 +285,111 @@ fn expressions(ledger: &mut Ledger) {
     });
 }
 
+/// The functions and the smaller pattern sizes of level 6.
+fn further_expressions(ledger: &mut Ledger) {
+    let list = |count: usize, item: fn(usize) -> String| {
+        format!(
+            "[{}]",
+            Vec::from_iter((0..count).map(|number| item(number * 37 % 101))).join(",")
+        )
+    };
+    let decimal = |number| format!("decimal('1{number}34567890123456789012345e-{}')", number % 9);
+    let (text, long) = ("'aaaaaaaaaaaaaaa'", format!("'{}'", "a".repeat(1_000)));
+    let counted = format!("!x.matches('{}b')", ".{0,255}".repeat(4));
+    let cases = [
+        ("counted repeats, short text", "''", counted.as_str()),
+        ("counted repeats, longer text", "'aaaa'", &counted),
+        (
+            "many short counted repeats",
+            text,
+            &format!("!x.matches('{}b')", "a{0,}.{0,1}a{1,}".repeat(60)),
+        ),
+        ("large classes", text, "!x.matches('[a-z0-9A-Z_.+]{0,100}!')"),
+        ("classes beyond ASCII", "'ééééééé'", "!x.matches('[a-zé]{0,100}!')"),
+        ("sha256 of nothing", "''", "sha256(x)"),
+        ("sha256 of 1 kB", &long, "sha256(x)"),
+        ("sums of ints", &list(100, |number| number.to_string()), "x.sum()"),
+        ("sums of decimals", &list(40, decimal), "x.sum()"),
+        ("distinct, one element", "[0]", "x.distinct().distinct().distinct()"),
+        ("distinct decimals", &list(15, decimal), "x.distinct()"),
+        (
+            "distinct strings",
+            &list(63, |number| format!("'{number:015}'")),
+            "x.distinct()",
+        ),
+        ("ASCII cases", text, "x.upperAscii().lowerAscii().upperAscii()"),
+        ("ASCII cases of 1 kB", &long, "x.upperAscii()"),
+    ];
+    for (name, operand, body) in cases {
+        ledger.measure(name, &[endless(operand, body)], smallest_put);
+    }
+}
+
+fn payments(ledger: &mut Ledger) {
+    let payee = "{'owner':'member:b','label':null}";
+    for (name, count, id) in [
+        ("no payment", 0, "i"),
+        ("100 payments", 100, "i"),
+        ("100 other payments", 100, "j"),
+    ] {
+        let check = [endless(payee, "paid('cash','EUR',x,'i')")];
+        ledger.measure(&format!("paid: {name}"), &check, |number| {
+            [smallest_put(number), vec![pay(id, "a", "b", 1); count]].concat()
+        });
+    }
+}
+
+fn whole_transactions(ledger: &mut Ledger) {
+    ledger.store_values("0");
+    ledger.on = Trigger::Transaction.bit();
+    for (name, width, prefix) in [
+        ("one key", 1, "''"),
+        ("256 keys", MANY, "''"),
+        ("none of 1,024 keys", 1024, "'x'"),
+    ] {
+        ledger.measure(
+            &format!("changes: {name}"),
+            &[endless(prefix, "changes('r',x)")],
+            |first| Vec::from_iter((0..width).map(|number| delete(RULED, &key(first % MANY + number)))),
+        );
+    }
+    let checks = vec!["has(sender.roles)&&type(memo)==string".to_owned(); 64];
+    (0..8).for_each(|number| ledger.set_rules(&key(number), &checks));
+    ledger.measure("64 rules on transaction that use the sender", &checks, smallest_put);
+    let in_each = |_| Vec::from_iter((0..8).map(|number| delete(&key(number), "0")));
+    ledger.measure("the same in 8 namespaces", &[], in_each);
+    ledger.memo = "é".repeat(MAX_MEMO_BYTES / 2).into();
+    ledger.measure("the same with the longest memo", &[], in_each);
+    ledger.on = 7;
+    ledger.measure("1,024 writes that use the sender and that memo", &checks[..1], |_| {
+        (0..1024).flat_map(smallest_put).collect()
+    });
+}
+
+fn claims(ledger: &mut Ledger) {
+    ledger.on = Trigger::Claim.bit() | Trigger::HandOver.bit();
+    ledger.set_rules(
+        "deeds",
+        &["has(sender.roles)&&type(old)!=int&&has(new.owner)".to_owned()],
+    );
+    ledger.measure("1,024 claims or hand-overs", &[], |_| {
+        Vec::from_iter(
+            (0..1024).map(|number| put_bytes("deeds.owner", key(number).as_bytes(), &member("alice").encode())),
+        )
+    });
+}
+
+fn discards(ledger: &mut Ledger) {
+    let step = Step::Discard(DiscardStep {
+        namespace: namespace(PLAIN),
+        done: Bucket::all().take(MAX_DISCARD_BUCKETS).collect(),
+        rest: BucketSet::default(),
+    });
+    let operations = step.operations(ledger.tip.network(), &|_| None);
+    ledger.store_values("0");
+    ledger.measure("discards of 128 buckets, out of turn", &[], |_| operations.clone());
+}
+
 fn intents(ledger: &mut Ledger) {
     ledger.set_rules(RULED, &[endless("0", "!key.matches('.{0,200}b')")]);
     ledger.compare("intents", 1, |ledger| {
@@ -328,7 +436,7 @@ fn wide_transactions(ledger: &mut Ledger) {
 fn old_values(ledger: &mut Ledger) {
     let (check, remove) = (["old==0".to_owned()], |number| delete(RULED, &key(number % MANY)));
     // What the smallest transaction can pay for.
-    let list = |item: &str| json(990, ['[', ']'], |_| item.to_owned());
+    let list = |item: &str| json(3_990, ['[', ']'], |_| item.to_owned());
     let values = [
         ("zeros", list("0")),
         ("short decimals", list("1.6")),
@@ -337,9 +445,9 @@ fn old_values(ledger: &mut Ledger) {
         ("small maps", list(r#"{"b":0,"":0}"#)),
         ("escapes", list(r#""\u20ac""#)),
         ("strings", list("\"éaéaéaéaa\"")),
-        ("short unsorted fields", unsorted_fields(990, 4)),
-        ("long unsorted fields", unsorted_fields(990, 11)),
-        ("16 kB that are only loaded", "0".repeat(15_900)),
+        ("short unsorted fields", unsorted_fields(3_990, 4)),
+        ("long unsorted fields", unsorted_fields(3_990, 11)),
+        ("64 kB that are only loaded", "0".repeat(63_900)),
     ];
     for (name, value) in values {
         ledger.store_values(&value);
@@ -349,7 +457,7 @@ fn old_values(ledger: &mut Ledger) {
     ledger.measure("old value of 250 kB, not affordable", &check, |number| {
         vec![remove(number)]
     });
-    let padding = " ".repeat(25_400);
+    let padding = " ".repeat(24_650);
     ledger.measure("old value of 250 kB, just affordable", &check, |number| {
         vec![put(RULED, &key(number % MANY), &padding)]
     });
@@ -373,7 +481,18 @@ fn large_lists(ledger: &mut Ledger) {
 pub(crate) fn run(rounds: usize) {
     println!("CPU time to execute a block, and its ratio to plain puts of the same size; medians of {rounds} rounds");
     println!("{:52} refused       ms  ratio", "block");
-    for group in [expressions, intents, wide_transactions, old_values, large_lists] {
+    for group in [
+        expressions,
+        further_expressions,
+        payments,
+        whole_transactions,
+        claims,
+        discards,
+        intents,
+        wide_transactions,
+        old_values,
+        large_lists,
+    ] {
         let dir = temp_dir();
         group(&mut Ledger::create(dir.path(), rounds));
     }
