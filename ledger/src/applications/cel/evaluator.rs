@@ -60,6 +60,11 @@ impl<'a> Evaluator<'a> {
         (verdict, self.trace.take().unwrap_or_default().into_parts(&self.heap))
     }
 
+    /// Makes later calls of `get` and `raw` pay for their values again.
+    pub(crate) fn forget_stored_values(&mut self) {
+        self.inputs.stored.clear();
+    }
+
     /// Evaluates an expression of any type.
     pub(super) fn evaluate(&mut self, program: &'a Program) -> Result<Value, Error> {
         self.run(program, Self::eval).map(|cell| self.heap.export(cell))

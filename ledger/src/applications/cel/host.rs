@@ -113,7 +113,7 @@ pub(super) struct Inputs<'a> {
     pub(super) host: &'a mut dyn Host,
     variables: Vec<Option<Input>>,
     /// The values that have been charged for, by id, as JSON and as bytes.
-    stored: BTreeMap<usize, [Option<Input>; 2]>,
+    pub(super) stored: BTreeMap<usize, [Option<Input>; 2]>,
 }
 
 impl<'a> Inputs<'a> {

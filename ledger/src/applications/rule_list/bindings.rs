@@ -138,8 +138,12 @@ impl Host for Bindings<'_> {
     }
 
     fn change(&mut self, number: usize) -> Result<(&[u8], [Option<Stored>; 2]), ReadError> {
-        let (_, id) = self.index.write(number).ok_or(ReadError::Fatal)?;
-        let values = [self.stored(id | AT_START)?, self.stored(id)?];
+        let (key, id) = self.index.write(number).ok_or(ReadError::Fatal)?;
+        // Finding a length can load the value, for which a call that fails at the key would not pay.
+        let values = match str::from_utf8(key) {
+            Ok(_) => [self.stored(id | AT_START)?, self.stored(id)?],
+            Err(_) => [None, None],
+        };
         Ok((self.index.write(number).ok_or(ReadError::Fatal)?.0, values))
     }
 

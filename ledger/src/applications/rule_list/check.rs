@@ -190,22 +190,22 @@ impl<'a> Checker<'a> {
             let have_run = runs
                 .entry((write.namespace, &write.sender.name))
                 .or_insert([false; MAX_RULES]);
-            for ((rule, program), has_run) in write.programs().zip(have_run) {
-                if *has_run || !rule.has_trigger(Trigger::Transaction) || !subject.key.starts_with(&rule.prefix) {
-                    continue;
-                }
-                *has_run = true;
-                let violation = self.evaluate([(rule, program)].into_iter(), &write, None, state);
-                first = first.or(violation.map(|violation| (label, violation)));
-                if first.is_some() && self.mode != Mode::AllReads {
-                    return first;
-                }
+            let triggered = write.programs().zip(have_run).filter_map(|((rule, program), has_run)| {
+                let runs = !*has_run && rule.has_trigger(Trigger::Transaction) && subject.key.starts_with(&rule.prefix);
+                *has_run |= runs;
+                runs.then_some((rule, program))
+            });
+            let violation = self.evaluate(triggered, &write, None, state);
+            first = first.or(violation.map(|violation| (label, violation)));
+            if first.is_some() && self.mode != Mode::AllReads {
+                break;
             }
         }
         first
     }
 
-    /// Evaluates rules that share their inputs, and pay for each once.
+    /// Evaluates rules that share their variables, because no step pays for building `sender` or `memo`. The rules of a
+    /// `subject` also share the charges for stored values.
     fn evaluate<'r>(
         &mut self,
         rules: impl Iterator<Item = (&'r NamedRule, &'r Program)>,
@@ -226,6 +226,9 @@ impl<'a> Checker<'a> {
         };
         let mut evaluator = Evaluator::new(&mut host, &mut self.budget);
         let mut violations = rules.filter_map(|(rule, program)| {
+            if subject.is_none() {
+                evaluator.forget_stored_values();
+            }
             let (result, parts) = match self.mode {
                 Mode::Trace => evaluator.explain(program),
                 Mode::Verdict | Mode::AllReads => (evaluator.check(program), Vec::new()),

@@ -186,6 +186,8 @@ struct Simulation<'a> {
     reported: BTreeSet<usize>,
     /// Whether each namespace that has come up is sharded.
     sharded: BTreeMap<Namespace, bool>,
+    /// The policy records that have been fetched. `paid` asks at every call, which pays for no read.
+    policies: BTreeMap<Namespace, Option<Vec<u8>>>,
     /// How many further reads may be declared.
     room: usize,
     leg: usize,
@@ -208,6 +210,7 @@ impl<'a> Simulation<'a> {
             values: BTreeMap::new(),
             reported: BTreeSet::new(),
             sharded: BTreeMap::new(),
+            policies: BTreeMap::new(),
             room,
             leg: 0,
             undeclared: String::new(),
@@ -277,7 +280,11 @@ impl<'a> Simulation<'a> {
     }
 
     fn has_policy(&mut self, namespace: &Namespace, policy: Policy) -> bool {
-        self.fetch(policy_key(namespace)) == Some(codec::encode(&policy))
+        if !self.policies.contains_key(namespace) {
+            let record = self.fetch(policy_key(namespace));
+            self.policies.insert(namespace.clone(), record);
+        }
+        self.policies.get(namespace) == Some(&Some(codec::encode(&policy)))
     }
 
     /// Keeps the first violation, which comes with the index of its operation.
