@@ -1,4 +1,4 @@
-"""Checks `tools/verifiers/verify.py` against examples of levels 1, 4 and 5 (sections 21, 25 and 26 of FORMAT.md).
+"""Checks `tools/verifiers/verify.py` on examples of levels 1 and 4 to 6 (sections 21, 25, 26 and 30 of FORMAT.md).
 
     python3 ledger/tests/independent/verify_level_1.py ledger/vectors-level-1.json
 
@@ -29,6 +29,8 @@ def to_json(value: Any) -> Any:
         return {variant: to_json(content)}
     if isinstance(value, list):
         return [to_json(element) for element in value]
+    if isinstance(value, frozenset):
+        return to_json(sorted(value))
     if isinstance(value, bytes):
         return value.hex()
     return str(value) if isinstance(value, int) else value

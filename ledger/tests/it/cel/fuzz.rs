@@ -8,7 +8,7 @@ use quipu_testkit::{by_tier, first_seed, number};
 use serde_json::Value as Json;
 
 use super::host::{OneValue, VARIABLES};
-use super::{all_give, outcome, run};
+use super::{all_give, level_of, outcome, run, run_with};
 
 /// A xorshift generator.
 struct Dice(u64);
@@ -79,7 +79,9 @@ fn any_expression_has_one_result_and_an_exact_cost() {
     const FORMS: &str = "(@) [@,@] {@:@} {'a':@,1:@} !@ -@ @+@ @-@ @*@ @/@ @%@ @==@ @<@ (@)in(@) @&&@ @||@ (@||true)
         @!=@?@:@ @.a @[@] has(@.a) size(@) int(@) string(@) bytes(@) bool(@) decimal(@) type(@) unix_ms(@) get('n',@)
         @.split(@) @.contains(@) @.matches('^a+|é') [@,@].all(key,@) @.exists(key,@) old.exists_one(key,@)
-        [@,@].map(key,@) @.filter(key,@)";
+        [@,@].map(key,@) @.filter(key,@) sha256(@) @.lowerAscii() @.upperAscii() @.sum() [@,@].sum() @.distinct()
+        [@,@,@].distinct() @.matches('(?:[a-é]{1,140})') changes(@,@) changes('n',@) changes('n','a').map(key,@)
+        paid(@,@,@,@) paid('n','EUR',{'owner':@,'label':@},'a') paid('n','EUR',{'owner':'member:ann','label':null},@)";
     const LEAVES: &str = r#"0 1 -2 0x7fffffffffffffff true false null '' 'a' "é\n\u202e" r'''\''' b'\377' '12' 'own'
         '2024-02-29T01:02:03.4+05:06' decimal('1.5') decimal('-9e399') [] {} int old old.a key key"#;
     fuzz(|dice| {
@@ -101,8 +103,10 @@ fn any_expression_has_one_result_and_an_exact_cost() {
             assert_eq!(outcome(&result), result, "{source}");
         }
         if let Ok(program) = Program::compile(&source, VARIABLES) {
+            // With a host, `changes` and `paid` go on where `eval` ends with an error.
+            let steps = steps + [0, dice.below(500) as u64][dice.below(2)];
             let [plain, traced] = [false, true].map(|trace| {
-                let (mut host, mut budget) = (OneValue { value, loads: 0 }, Budget::new(steps));
+                let (mut host, mut budget) = (OneValue { value, loads: 0 }, Budget::at_level_6(steps));
                 let mut evaluator = Evaluator::new(&mut host, &mut budget);
                 (
                     if trace {
@@ -217,38 +221,43 @@ fn either(a: &Ends, b: &Ends) -> Ends {
     a.iter().zip(b).map(|(a, b)| a | b).collect()
 }
 
-/// Patterns for one character, with their size and the characters of the generated texts that they accept.
-const CLASSES: [(&str, usize, &str); 9] = [
-    ("a", 1, "a"),
-    ("b", 1, "b"),
-    ("é", 1, "é"),
-    (".", 1, "abé1-"),
-    (r"\w", 1, "ab1"),
-    (r"[\d\s-]", 3, "1\n-"),
-    ("[^a]", 1, "bé1\n-"),
-    (r"[\-b-ü]", 2, "bé-"),
-    ("[^-é]", 2, "ab1\n"),
+/// Patterns for one character, with their sizes at levels 5 and 6, and the generated characters that they accept.
+const CLASSES: [(&str, [usize; 2], &str); 10] = [
+    ("a", [1, 1], "a"),
+    ("b", [1, 1], "b"),
+    ("é", [1, 1], "é"),
+    (".", [1, 1], "abé1-"),
+    (r"\w", [1, 1], "ab1"),
+    (r"[\d\s-]", [3, 1], "1\n-"),
+    ("[^a]", [1, 1], "bé1\n-"),
+    (r"[\-b-ü]", [2, 1], "bé-"),
+    ("[^-é]", [2, 1], "ab1\n"),
+    ("[aéö-ü]", [3, 2], "aé"),
 ];
 
-/// Generates a pattern, with its size and its meaning on `text`.
-fn pattern(dice: &mut Dice, text: &[char], depth: usize) -> (String, usize, Ends) {
+/// Generates a pattern, with its sizes at levels 5 and 6, and its meaning on `text`.
+fn pattern(dice: &mut Dice, text: &[char], depth: usize) -> (String, [usize; 2], Ends) {
     let step = |by: usize, from: &dyn Fn(usize) -> bool| -> Ends {
         (0..=text.len()).map(|at| u16::from(from(at)) << (at + by)).collect()
     };
     let empty = step(0, &|_| true);
-    let (mut source, mut size, mut branch, mut earlier) = (String::new(), 0, empty.clone(), step(0, &|_| false));
+    let (mut source, mut size, mut branch, mut earlier) = (String::new(), [0; 2], empty.clone(), step(0, &|_| false));
     for _ in 0..dice.below(6) {
         let kind = dice.below(16);
         let (atom, mut atom_size, mut ends) = match kind {
-            0 => ("^".into(), 1, step(0, &|at| at == 0)),
-            1 => ("$".into(), 1, step(0, &|at| at == text.len())),
+            0 => ("^".into(), [1; 2], step(0, &|at| at == 0)),
+            1 => ("$".into(), [1; 2], step(0, &|at| at == text.len())),
             2 | 3 => {
                 (earlier, branch) = (either(&earlier, &branch), empty.clone());
-                ("|".into(), 1, empty.clone())
+                ("|".into(), [1; 2], empty.clone())
             }
             4..9 if depth > 0 => {
                 let (inner, size, ends) = pattern(dice, text, depth - 1);
-                (format!("({inner})"), size + 1, ends)
+                (
+                    format!("{}{inner})", dice.word("( ( ( ( ( ( ( (?:")),
+                    size.map(|size| size + 1),
+                    ends,
+                )
             }
             _ => {
                 let (class, size, accepted) = CLASSES[dice.below(CLASSES.len())];
@@ -272,10 +281,11 @@ fn pattern(dice: &mut Dice, text: &[char], depth: usize) -> (String, usize, Ends
             };
             let least = (0..required).fold(empty.clone(), |so_far, _| followed_by(&so_far, &ends));
             ends = (0..optional).fold(least, |so_far, _| either(&so_far, &followed_by(&so_far, &ends)));
-            atom_size = (atom_size + 1) * factor.max(1);
+            let added = [1, usize::from(atom.starts_with('(') || !repeat.starts_with('{'))];
+            atom_size = [0, 1].map(|at| (atom_size[at] + added[at]) * factor.max(1));
             source += &repeat;
         }
-        (size, branch) = (size + atom_size, followed_by(&branch, &ends));
+        (size, branch) = ([0, 1].map(|at| size[at] + atom_size[at]), followed_by(&branch, &ends));
     }
     (source, size, either(&earlier, &branch))
 }
@@ -286,19 +296,24 @@ fn the_matcher_agrees_with_the_definition_of_a_pattern() {
         let text = dice.words("a a a b b é 1 - n", 8).replace('n', "\n");
         let chars: Vec<_> = text.chars().collect();
         let (source, size, ends) = pattern(dice, &chars, 3);
+        let check = |source: &str| format!("key.matches(r'{source}')");
         let search = |source: &str| {
-            run(
-                &format!("t.matches(r'{source}')"),
-                &[("t", text.as_str().into())],
-                10_000,
-            )
+            let bindings = [("key", text.as_str().into())];
+            [Budget::new, Budget::at_level_6].map(|budget| run_with(&check(source), &bindings, budget(10_000)))
         };
         let (anywhere, whole) = (ends.iter().any(|ends| *ends != 0), ends[0] >> chars.len() == 1);
-        for (source, size, matches) in [(&source, size, anywhere), (&format!("^({source})$"), size + 3, whole)] {
-            let expected = match size {
-                ..=1024 => (matches.to_string(), (3 + size.max(4) * (text.len() + 1) / 8) as u64),
-                _ => ("unsupported".into(), 0),
+        for (source, added, matches) in [(&source, 0, anywhere), (&format!("^({source})$"), 3, whole)] {
+            let sizes = size.map(|size| size + added);
+            let level = match sizes {
+                [..=1024, _] if !source.contains("(?:") => Some(5),
+                [_, ..=1024] => Some(6),
+                _ => None,
             };
+            assert_eq!(level_of(&check(source)), level, "{source}");
+            let expected = sizes.map(|size| match level {
+                Some(_) => (matches.to_string(), (3 + size.max(4) * (text.len() + 1) / 8) as u64),
+                None => ("unsupported".into(), 0),
+            });
             assert_eq!(search(source), expected, "{source} on {text:?}");
         }
         // A damaged pattern has no known meaning, but must not panic.

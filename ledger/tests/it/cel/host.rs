@@ -1,14 +1,21 @@
 //! What the evaluator asks of its host and charges for stored values, and how it explains a verdict.
 
+use std::ops::Range;
+
 use quipu_ledger::cel::{Binding, Budget, ErrorKind, Evaluator, Host, Program, ReadError, Stored};
 
 /// A host with one stored value, which is `old`, `old_raw` and the key `own`.
+///
+/// Its transaction in the namespace `n` updates the [`WRITTEN`] keys from and to that value. It also has a payment of
+/// [`PAYMENT`] EUR to `member:ann` for each byte of the id that a rule asks for.
 pub(super) struct OneValue<'a> {
     pub(super) value: &'a str,
     pub(super) loads: usize,
 }
 
 pub(super) const VARIABLES: &[&str] = &["old", "old_raw", "key"];
+const WRITTEN: [&[u8]; 3] = [b"a", b"a key of 17 bytes", b"\xff"];
+const PAYMENT: u128 = 5 * 10_u128.pow(37);
 
 impl Host for OneValue<'_> {
     fn variable(&mut self, index: usize) -> Result<Binding<'_>, ReadError> {
@@ -33,6 +40,24 @@ impl Host for OneValue<'_> {
         } else {
             Err(ReadError::Fatal)
         }
+    }
+
+    fn changes(&mut self, namespace: &str, prefix: &[u8]) -> Result<Range<usize>, ReadError> {
+        let start = WRITTEN.partition_point(|key| *key < prefix);
+        let found = WRITTEN.iter().filter(|key| namespace == "n" && key.starts_with(prefix));
+        Ok(start..start + found.count())
+    }
+
+    fn change(&mut self, number: usize) -> Result<(&[u8], [Option<Stored>; 2]), ReadError> {
+        Ok((WRITTEN[number], [self.locate("n", b"own")?; 2]))
+    }
+
+    fn instructions(&mut self, _: &str, id: &str) -> Result<Range<usize>, ReadError> {
+        Ok(0..id.len())
+    }
+
+    fn paid(&self, _: usize, asset: &str, owner: &str, label: Option<&str>) -> u128 {
+        PAYMENT * u128::from((asset, owner, label) == ("EUR", "member:ann", None))
     }
 }
 
@@ -111,6 +136,69 @@ fn nothing_absorbs_an_undeclared_or_failed_read() {
         ("1", Err(ErrorKind::Evaluation)),
     ] {
         assert_eq!(check("true", &[rule]).0, verdict, "{rule}");
+    }
+}
+
+#[test]
+fn changes_pays_for_each_value_at_each_call() {
+    let (value, rule) = (format!("{:16}", true), "changes('n', 'a k')[0].new");
+    // Six nodes and three operands; the key; two values; the list.
+    let steps = 6 + 3 + 5 + 2 * 3 + 9;
+    assert_eq!(check(&value, &[rule]), (Ok(true), steps, 2));
+    assert_eq!(check(&value, &[rule, "old", rule]), (Ok(true), 2 * steps + 4, 5));
+    assert_eq!(
+        check(&format!("{:1600}", true), &[rule]),
+        (Err(ErrorKind::Budget), 100, 0)
+    );
+}
+
+#[test]
+fn changes_stops_at_the_first_error_which_can_be_absorbed() {
+    assert_eq!(check("1", &["changes('n', '') || true"]), (Ok(true), 7 + 4 + 5 + 4, 4));
+    assert_eq!(check("null", &["changes('n', '') || true"]), (Ok(true), 7 + 4, 1));
+    assert_eq!(
+        check("1", &["[1, changes('n', '') == [] || true] == [1, true]"]).0,
+        Ok(true)
+    );
+    for rule in [
+        "changes('n', '') != 0",
+        "changes(b'n', 'a') != 0",
+        "changes('n', null) != 0",
+    ] {
+        assert_eq!(check("1", &[rule]).0, Err(ErrorKind::Evaluation), "{rule}");
+    }
+}
+
+#[test]
+fn paid_needs_an_account_and_a_sum_of_at_most_38_digits() {
+    const ANN: &str = "{'owner': 'member:ann', 'label': null}";
+    let paid = |to: &str, instructions| {
+        let program = compile(&format!(
+            "paid('n', 'EUR', {to}, '{}') == decimal('5e37')",
+            "i".repeat(instructions)
+        ));
+        let (mut host, mut budget) = (OneValue { value: "", loads: 0 }, Budget::new(1000));
+        let verdict = Evaluator::new(&mut host, &mut budget).check(&program);
+        (verdict.map_err(|error| error.kind), budget.used())
+    };
+    assert_eq!([paid(ANN, 0), paid(ANN, 1)], [(Ok(false), 27), (Ok(true), 27 + 16)]);
+    // The sum of seven does not fit 128 bits either.
+    for count in [2, 7] {
+        assert_eq!(paid(ANN, count), (Err(ErrorKind::Evaluation), 23 + 16 * count as u64));
+    }
+    assert_eq!(paid(&ANN.replace("null", "''"), 1).0, Ok(false));
+    for (part, wrong) in [
+        (ANN, "'member:ann'"),
+        (", 'label': null", ""),
+        ("label", "l"),
+        ("null", "1"),
+        ("}", ", 1: 1}"),
+    ] {
+        assert_eq!(
+            paid(&ANN.replace(part, wrong), 1).0,
+            Err(ErrorKind::Evaluation),
+            "{part}"
+        );
     }
 }
 

@@ -132,8 +132,8 @@ fn patterns_are_a_subset_of_re2() {
         r"'\t\n\f\r '.matches(r'^\s{5}$'); '-^_'.matches(r'[--][a^]\_'); '\x7f\x80'.matches('[~-é]{2}')",
     );
     let refused = r"
-        (; ); (?:a); *; a**; a*?; a{1}{2}; ^*; $+; |+; a{; a{,1}; a{2,1}; a{01}; a{+1}; a{1,2,3}; }; ]; \; \n; \b; \D
-        \1; []; [^]; []a]; [a; [[:alpha:]]; [{]; [b-a]; [a-b-c]; [\d-a]; [a-\d]; [--a]; [+--]
+        (; ); (?a); *; a**; a*?; a{1}{2}; ^*; $+; |+; a{; a{,1}; a{2,1}; a{01}; a{+1}; a{1,2,3}; }; ]; \; \n; \b; \D
+        \1; []; [^]; []a]; [a; [[:alpha:]]; [{]; [b-a]; [a-b-c]; [\d-a]; [a-\d]; [--a]; [+--]; (?i)a; (?=a); (?:a; (?:?)
     ";
     cases(refused).for_each(|pattern| all_give("unsupported", &format!("''.matches(r'{pattern}')")));
 }

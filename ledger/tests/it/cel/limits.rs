@@ -2,7 +2,7 @@
 
 use quipu_ledger::cel::{Budget, Decimal, Value};
 
-use super::{all_give, cases, outcome, run};
+use super::{all_give, cases, level_of, outcome, run};
 
 fn nest(open: &str, core: &str, close: &str, times: usize) -> String {
     [&open.repeat(times), core, &close.repeat(times)].concat()
@@ -35,7 +35,7 @@ fn a_source_has_at_most_4096_bytes() {
 fn a_tree_is_at_most_64_deep_in_every_shape() {
     on_small_stack(|| {
         let shapes = "(@); [@]; {1:@}; {@:1}; !@; -@; dyn(@); l[@]; @[0]; @.a; @.size(); @+l; @||l; false?1:@
-            l.all(x,@); l.map(x,@); @.filter(x,true)";
+            l.all(x,@); l.map(x,@); @.filter(x,true); sha256(@); @.sum(); @.distinct(); changes(l,@); paid(l,l,l,@)";
         let bindings = [("l", Value::List(vec![Value::Int(0)]))];
         for (open, close) in cases(shapes).map(|shape| shape.split_once('@').unwrap()) {
             let compiles = |times| run(&nest(open, "l", close, times), &bindings, 100_000).0 != "unsupported";
@@ -120,8 +120,12 @@ fn a_pattern_has_limits_on_size_counts_and_groups() {
         for unit in ["a", "|", "^", "()"] {
             bound(1024, "unsupported", |n| search(unit.repeat(n)));
         }
-        bound(1024, "unsupported", |n| search(format!("[^{}]", "a-b".repeat(n))));
-        bound(512, "unsupported", |n| search("a{0}".repeat(n)));
+        bound(1024, "unsupported", |n| search(format!("[^a{}]", "é".repeat(n))));
+        bound(256, "unsupported", |n| search("a{256}".repeat(3) + &"a{0}".repeat(n)));
+        // These exceed only the size of level 5.
+        let levels = |n, pattern: fn(usize) -> String| [n, n + 1].map(|n| level_of(&search(pattern(n))));
+        assert_eq!(levels(1024, |n| format!("[^{}]", "a-b".repeat(n))), [Some(5), Some(6)]);
+        assert_eq!(levels(512, |n| "a{0}".repeat(n)), [Some(5), Some(6)]);
         bound(32, "unsupported", |n| search(format!("((){{15}}){{{n},}}")));
         bound(256, "unsupported", |n| {
             format!("'{}'.matches('^a{{{n}}}$')", "a".repeat(n))

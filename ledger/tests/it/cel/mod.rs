@@ -3,13 +3,19 @@
 mod fuzz;
 mod host;
 mod language;
+mod level_6;
 mod limits;
 
+use quipu_fixtures::linked::rule;
 use quipu_ledger::cel::{self, Budget, ErrorKind, Value};
+use quipu_ledger::rule_list::RuleList;
 
-/// The value as CEL text, or `unsupported`, `error` or `budget`; and the steps used.
+/// The value as CEL text, or `unsupported`, `error` or `budget`; and the steps used at level 5.
 fn run(source: &str, bindings: &[(&str, Value)], steps: u64) -> (String, u64) {
-    let mut budget = Budget::new(steps);
+    run_with(source, bindings, Budget::new(steps))
+}
+
+fn run_with(source: &str, bindings: &[(&str, Value)], mut budget: Budget) -> (String, u64) {
     let outcome = match cel::eval(source, bindings, &mut budget) {
         Ok(Ok(value)) => value.to_string(),
         Ok(Err(error)) => {
@@ -32,6 +38,11 @@ fn run(source: &str, bindings: &[(&str, Value)], steps: u64) -> (String, u64) {
 
 fn outcome(source: &str) -> String {
     run(source, &[], cel::EVAL_STEPS).0
+}
+
+/// The protocol level that a rule with this check needs. `None` if it does not compile.
+fn level_of(check: &str) -> Option<u32> {
+    Some(RuleList(vec![rule("only", check)]).compile().ok()?.level().0)
 }
 
 /// The cases of a table, which are separated by semicolons or line ends.

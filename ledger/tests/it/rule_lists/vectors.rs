@@ -3,8 +3,11 @@
 //! `UPDATE_VECTORS=1 cargo test --release -p quipu-ledger --test it rule_lists::vectors` writes the file. Use that only
 //! to add examples: the existing ones stand for chains that users have.
 
+mod level_6;
+
 use quipu_crypto::hash::Context;
 use quipu_fixtures::linked::{Ledger, pay, rule, set_rules};
+use quipu_ledger::cel::Budget;
 use quipu_ledger::codec;
 use quipu_ledger::governance::{GovernanceRequest, Level};
 use quipu_ledger::operation::Condition::Present;
@@ -68,7 +71,9 @@ fn expressions() -> Vec<Value> {
         .lines()
         .map(|source| (source, r#"{"price": 12.50, "items": [1, 2, 3]}"#));
     let cases = expressions.chain(DOCUMENTS.lines().map(|doc| ("doc", doc)));
-    cases.map(|(source, doc)| evaluated(source, doc, 1_000)).collect()
+    cases
+        .map(|(source, doc)| evaluated(source, doc, Budget::new(1_000)))
+        .collect()
 }
 
 fn reference() -> NamedRule {
