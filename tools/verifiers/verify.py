@@ -1041,6 +1041,8 @@ class PendingWrites:
         self.changes: dict[tuple[str, bytes], Any] = {}
         # Section 30: the sender's key, the namespace and the name of each rule on the transaction that has run.
         self.finished_rules: set[tuple[bytes, str, str]] = set()
+        # The namespace, the key without a bucket and the key of all puts and deletes, sorted at the first `changes`.
+        self.sorted_writes: list[tuple[str, bytes, bytes]] = []
 
     @functools.cached_property
     def declared(self) -> set[tuple[str, bytes]]:
@@ -3148,6 +3150,17 @@ PATTERN_SINGLE = rf"({PATTERN_ESCAPED}|[^\\\[\]{{}}-])"
 PATTERN_COUNT = "(0|[1-9][0-9]{0,2})"
 
 
+def merged_ranges(ranges: list[str]) -> list[str]:
+    """Joins ranges that overlap or touch. From level 6, no step pays for the number of a class's ASCII items."""
+    merged: list[str] = []
+    for first, last in sorted(ranges):
+        if merged and ord(first) <= ord(merged[-1][1]) + 1:
+            merged[-1] = merged[-1][0] + max(merged[-1][1], last)
+        else:
+            merged.append(first + last)
+    return merged
+
+
 class CelPattern:
     """The pattern of a `matches`. It simulates Thompson's automaton, because `re` can take exponential time.
 
@@ -3193,7 +3206,7 @@ class CelPattern:
                 items.append(self.read_item(hyphen=r"-(?=\])"))
             spans = [span for item in items for span in item]
             size = max(1, sum(not span.isascii() for span in spans)) if self.level >= 6 else len(items)
-            return (opening[0] == "[^", list(dict.fromkeys(spans))), size
+            return (opening[0] == "[^", merged_ranges(spans)), size
         found = self.take(rf"\\[dws]|{PATTERN_ESCAPED}|[^\\\]{{}}*+?]")
         compiles_if(found)
         return (True, ["\n\n"]) if found[0] == "." else (False, PATTERN_SETS.get(found[0], [found[0][-1] * 2])), 1
@@ -3737,9 +3750,12 @@ class RuleInputs:
 
     def changes(self, name: str, prefix: bytes) -> Iterator[Any]:
         evaluates_if(self.place is None)
-        start = 2 if name in self.state.sharded else 0
-        keys = {each.key for verb, each in self.pending.declaring if verb != "require" and each.namespace == name}
-        for plain, stored in sorted((key[start:], key) for key in keys if key.startswith(prefix, start)):
+        if not (writes := self.pending.sorted_writes):
+            places = {each[:2] for verb, each in self.pending.declaring if verb != "require"}
+            writes += sorted((space, key[2:] if space in self.state.sharded else key, key) for space, key in places)
+        for space, plain, stored in writes[bisect.bisect_left(writes, (name, prefix)) :]:
+            if space != name or not plain.startswith(prefix):
+                break
             self.pending.budget.charge(4 + len(plain) // 16)
             change: dict[str, Any] = {"key": to_string(plain), "old": None, "new": None}
             for field, entries in ("old", self.state.entries), ("new", self.entries):
