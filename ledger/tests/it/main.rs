@@ -19,6 +19,7 @@ mod model;
 mod python;
 
 // Tests.
+mod applications;
 mod backup;
 mod cel;
 mod certificates;

@@ -18,9 +18,9 @@ use quipu_testkit::by_tier;
 use crate::generated::names::ALICE;
 use crate::payments::assert_verifiers_agree;
 
-const PASS: Verdict = Ok(());
-const FAILED: Verdict = Err("rule_failed");
-const UNDECLARED: Verdict = Err("undeclared_read");
+pub const PASS: Verdict = Ok(());
+pub const FAILED: Verdict = Err("rule_failed");
+pub const UNDECLARED: Verdict = Err("undeclared_read");
 
 /// A ledger at level 5, in chain format 2.
 fn ledger() -> Ledger {
@@ -29,7 +29,7 @@ fn ledger() -> Ledger {
 
 /// Sends Alice's transactions in one block, and asserts their verdicts.
 #[track_caller]
-fn assert_block(ledger: &mut Ledger, cases: &[(Vec<Operation>, Verdict)]) {
+pub fn assert_block(ledger: &mut Ledger, cases: &[(Vec<Operation>, Verdict)]) {
     let verdicts = ledger.run(cases.iter().map(|(operations, _)| (ALICE, operations.clone())));
     assert_eq!(verdicts, Vec::from_iter(cases.iter().map(|(_, verdict)| *verdict)));
 }
@@ -37,7 +37,7 @@ fn assert_block(ledger: &mut Ledger, cases: &[(Vec<Operation>, Verdict)]) {
 /// Replays the ledgers with both verifiers. The quick tier does so only for the random chains and the vectors, because
 /// starting Python takes longer than most of these tests.
 #[track_caller]
-fn replay_in_full_tier(ledgers: &mut [Ledger]) {
+pub fn replay_in_full_tier(ledgers: &mut [Ledger]) {
     if by_tier(false, true) {
         assert_verifiers_agree(ledgers);
     }

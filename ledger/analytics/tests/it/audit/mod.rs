@@ -1,5 +1,6 @@
 //! The audit, compared with the verifier's serial replay of the same archive.
 
+mod applications;
 mod batches;
 mod linked;
 mod payments;
