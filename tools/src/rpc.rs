@@ -13,6 +13,7 @@ pub(crate) mod queried_node;
 pub(crate) mod recorded_nodes;
 pub(crate) mod recoveries;
 pub(crate) mod refusal;
+pub(crate) mod rule_cause;
 pub(crate) mod rule_forecast;
 pub(crate) mod shard_set;
 pub(crate) mod shards;

@@ -35,6 +35,7 @@ mod program;
 mod scan;
 mod trace;
 mod transaction;
+mod usage;
 mod value;
 
 pub use self::budget::Budget;
@@ -44,6 +45,7 @@ pub use self::evaluator::Evaluator;
 pub use self::host::{Binding, Host, ReadError, Stored};
 pub use self::program::Program;
 pub use self::trace::Part;
+pub(crate) use self::usage::Usage;
 pub use self::value::{Type, Value};
 
 /// The maximum length of an expression.

@@ -10,6 +10,7 @@ mod detail_text;
 mod index;
 mod preview;
 mod variables;
+mod warnings;
 
 use serde::{Deserialize, Serialize};
 

@@ -24,13 +24,8 @@ fn rule_toml(rule: &NamedRule) -> String {
         Ok(prefix) => text += &format!("prefix = \"{}\"\n", escape(prefix)),
         Err(_) => text += &format!("prefix = {{ hex = \"{}\" }}\n", hex::encode(&rule.prefix)),
     }
-    let kinds = Vec::from_iter(
-        WriteKind::ALL
-            .into_iter()
-            .filter(|kind| rule.is_on(*kind))
-            .map(WriteKind::name),
-    );
-    if kinds.len() < WriteKind::ALL.len() {
+    let kinds = Vec::from_iter(rule.on_names());
+    if kinds != WriteKind::ALL.map(WriteKind::name) {
         text += &format!("on = {kinds:?}\n");
     }
     let check = Vec::from_iter(rule.check.split('\n').map(escape)).join("\n");

@@ -38,14 +38,23 @@ impl RuleForecast {
         }
     }
 
-    /// Evaluates the next transactions for the ledger of `client`, which have stored keys and no deletes.
-    pub(crate) async fn run(&mut self, client: &Client, batch: &[Vec<Operation>]) -> Vec<Result<DryRun, RulesError>> {
+    /// Evaluates the next transactions for the ledger of `client`, each with its memo. They have stored keys and no deletes.
+    pub(crate) async fn run(
+        &mut self,
+        client: &Client,
+        batch: &[(Vec<Operation>, &[u8])],
+    ) -> Vec<Result<DryRun, RulesError>> {
         if self.bytes > MAX_REMEMBERED_BYTES {
             (self.written, self.bytes, self.has_forgotten) = (BTreeMap::new(), 0, true);
         }
-        let mut results = join_all(batch.iter().map(|operations| self.evaluate(client, operations))).await;
+        let mut results = join_all(
+            batch
+                .iter()
+                .map(|(operations, memo)| self.evaluate(client, operations, memo)),
+        )
+        .await;
         let mut changed = BTreeSet::new();
-        for (operations, result) in batch.iter().zip(&mut results) {
+        for ((operations, memo), result) in batch.iter().zip(&mut results) {
             let Ok(report) = result else { continue };
             let reads = report
                 .reads
@@ -53,7 +62,7 @@ impl RuleForecast {
                 .map(|read| StateKey::new(&read.namespace, &read.key));
             let own = operations.iter().map(|it| StateKey::new(it.namespace(), it.key()));
             if own.chain(reads).any(|key| changed.contains(&key)) {
-                *result = self.evaluate(client, operations).await;
+                *result = self.evaluate(client, operations, memo).await;
             }
             let passes = result.as_ref().is_ok_and(|report| report.refusal.is_none());
             for operation in operations {
@@ -69,9 +78,9 @@ impl RuleForecast {
         results
     }
 
-    async fn evaluate(&self, client: &Client, operations: &[Operation]) -> Result<DryRun, RulesError> {
+    async fn evaluate(&self, client: &Client, operations: &[Operation], memo: &[u8]) -> Result<DryRun, RulesError> {
         client
-            .try_rules(self.sender, operations, None, &self.written, self.timeout)
+            .try_rules_with_memo(self.sender, operations, memo, None, &self.written, self.timeout)
             .await
     }
 }

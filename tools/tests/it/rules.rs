@@ -1,5 +1,6 @@
 //! `quipu rules`, and the writing commands in namespaces that have rules.
 
+mod level_6;
 mod offline;
 mod shards;
 mod trade;

@@ -43,6 +43,10 @@ pub struct RuleRefusal {
     pub name: String,
     /// The message that the rule had then. `None` if it could not be read.
     pub message: Option<String>,
+    /// Why the rule gave neither true nor false. The ledger does not record this, so it is `None` unless the caller fills it
+    /// in from [`Client::explain_rules`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// Why rules could not be evaluated.
@@ -96,7 +100,17 @@ impl RuleRefusal {
             namespace: text.namespace.or_else(|| failed.map(Operation::namespace).cloned()),
             name: text.rule.filter(|_| text.detail == Detail::RuleFailed)?,
             message: None,
+            error: None,
         })
+    }
+
+    /// The text of an error. It begins with the message, which is what an application's user can act on.
+    pub(crate) fn error_text(&self, outcome: impl fmt::Display) -> String {
+        let mut rule = self.clone();
+        match rule.message.take().filter(|message| !message.is_empty()) {
+            Some(message) => format!("{} ({rule}; {outcome})", escape_inline(message.as_bytes())),
+            None => format!("{outcome}: {rule}"),
+        }
     }
 }
 
@@ -106,12 +120,16 @@ impl From<&Refusal> for RuleRefusal {
             namespace: Some(refusal.namespace.clone()),
             name: refusal.rule.name.clone(),
             message: Some(refusal.rule.message.clone()),
+            error: None,
         }
     }
 }
 
 impl fmt::Display for RuleRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(error) = &self.error {
+            write!(f, "evaluation error ({}) in ", escape_inline(error.as_bytes()))?;
+        }
         write!(f, "rule '{}'", self.name)?;
         if let Some(namespace) = &self.namespace {
             write!(f, " of namespace {namespace}")?;
@@ -152,10 +170,17 @@ impl Client {
             return Ok(RuleList::default());
         };
         // At level 0 the record can be ordinary data, if the membership has listed the system namespace.
+        if self.level(timeout).await? < Level::RULES {
+            return Ok(RuleList::default());
+        }
+        RuleList::decode(&record).map_err(|_| ReadError::Mismatch)
+    }
+
+    /// The chain's level, also from nodes of a release without levels.
+    async fn level(&self, timeout: Duration) -> Result<Level, ReadError> {
         match self.governance(timeout).await {
-            Ok(chain) if chain.level >= Level::RULES => RuleList::decode(&record).map_err(|_| ReadError::Mismatch),
-            Ok(_) | Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(RuleList::default()),
-            Err(error) => Err(error),
+            Err(ReadError::Client(ClientError::Protocol { .. })) => Ok(Level::INITIAL),
+            read => Ok(read?.level),
         }
     }
 

@@ -9,7 +9,7 @@ use quipu_client::rules::RuleRefusal;
 use quipu_crypto::id::Height;
 use quipu_ledger::governance::{GovernanceAction, GovernanceRequest, Level, system_namespace};
 use quipu_ledger::operation::{Namespace, Operation, Version};
-use quipu_ledger::rule_list::{CompiledRules, NamedRule, RuleList, WriteKind};
+use quipu_ledger::rule_list::{CompiledRules, NamedRule, RuleList};
 use quipu_ledger::store::{ReadView, StoreError};
 use quipu_ledger::system::system_key;
 use serde::Serialize;
@@ -42,7 +42,7 @@ pub struct RuleView {
     name: String,
     /// The rule applies to the keys that begin with this.
     prefix: Text,
-    /// The writes that it applies to: `create`, `update` or `delete`.
+    /// When it runs: `create`, `update`, `delete`, `claim`, `hand-over`, `transaction` or `allow`.
     on: Vec<&'static str>,
     /// The condition, in CEL.
     check: String,
@@ -64,12 +64,7 @@ impl From<&NamedRule> for RuleView {
         Self {
             name: rule.name.clone(),
             prefix: rule.prefix.as_slice().into(),
-            on: Vec::from_iter(
-                WriteKind::ALL
-                    .into_iter()
-                    .filter(|kind| rule.is_on(*kind))
-                    .map(WriteKind::name),
-            ),
+            on: rule.on_names().collect(),
             check: rule.check.clone(),
             message: rule.message.clone(),
         }

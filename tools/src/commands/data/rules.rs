@@ -1,6 +1,7 @@
 //! `rules`: write, test, install and debug the rules of a namespace.
 
 mod case;
+mod check;
 mod document;
 mod eval;
 mod file;
@@ -22,9 +23,9 @@ pub(crate) enum RulesCommand {
     /// Replace the rules of a namespace with those in a file.
     ///
     /// Compiles the rules and runs the file's tests first. Existing values are not checked again. A file with only the
-    /// line `[rule]` removes all rules. Upgrades the chain to protocol level 5 if necessary, which cannot be rolled
-    /// back. Needs the administrators' approval, and a member's key to send the requests. An interrupted command can be
-    /// repeated.
+    /// line `[rule]` removes all rules. Upgrades the chain to the protocol level that the rules need, 5 or 6, which
+    /// cannot be rolled back. Needs the administrators' approval, and a member's key to send the requests. An interrupted
+    /// command can be repeated.
     Set(set::Set),
     /// Print the rules of a namespace, as a file that `rules set` accepts.
     ///
@@ -32,9 +33,16 @@ pub(crate) enum RulesCommand {
     Show(show::Show),
     /// Compile a rule file and run its tests, without a network.
     ///
-    /// Each `[[test]]` has a `name`, a write (`key`, `old` and `new`, or `payment`), optionally `sender`, `time` and
-    /// `state`, and `expect`: "pass", or the name of the first rule that refuses. Exits with code 1 on a mismatch.
+    /// Each `[[test]]` has a `name`, a write (`key` with `old` and `new`, with `old_owner` and `owner`, or with
+    /// `payment`) or a list of `writes`, optionally `sender`, `time`, `memo` and `state`, and `expect`: "pass", or the name
+    /// of the first rule that refuses. The tests run at the highest protocol level. Exits with code 1 on a mismatch.
     Test(test::Test),
+    /// List the stored values that the rules cannot handle, and send nothing.
+    ///
+    /// For each key on every shard, tries an unchanged put and a delete with you as the sender. A key fails if the rules
+    /// refuse both, at least one with an error such as a missing field. Lists up to 10,000 such keys, and exits with code 1
+    /// if there is one.
+    Check(check::Check),
     /// Evaluate the rules for a file of operations on the current state, and send nothing.
     ///
     /// Prints the verdict, the keys that the rules read, and the steps that they use. It checks only rules, not
@@ -48,8 +56,8 @@ pub(crate) enum RulesCommand {
     Explain(verdict::Explain),
     /// Evaluate one CEL expression, without a network.
     ///
-    /// The budget is 1,000,000 steps, and `get` and `raw` are errors. Exits with code 1 if the expression does not
-    /// compile (`unsupported`) or its evaluation fails (`evaluation_error`).
+    /// The budget is 1,000,000 steps, and `get`, `raw`, `changes` and `paid` are errors. Exits with code 1 if the
+    /// expression does not compile (`unsupported`) or its evaluation fails (`evaluation_error`).
     Eval(eval::Eval),
 }
 
@@ -59,6 +67,7 @@ impl RulesCommand {
             Self::Set(command) => command.run(global, output),
             Self::Show(command) => command.run(global, output),
             Self::Test(command) => command.run(output),
+            Self::Check(command) => command.run(global, output),
             Self::Try(command) => command.run(global, output),
             Self::Explain(command) => command.run(global, output),
             Self::Eval(command) => command.run(output),

@@ -166,6 +166,7 @@ impl ChangeArgs {
         normalise(&mut after);
         let expires_at = chain_time::expiry(chain_time::if_ahead(session, output).await, self.expires_in);
         let (mut first, mut bundle, network) = (None, RequestBundle::default(), before.block.header().network);
+        let mut warnings = Vec::new();
         if let Some(goal) = goal {
             let governance = read_governance(&session.client, &before, timeout).await?;
             bundle = goal.requests(&governance, network, expires_at);
@@ -175,6 +176,7 @@ impl ChangeArgs {
                 bundle = RequestBundle::default();
             }
             goal::check(&session.client, &bundle, &governance, &before.membership, timeout).await?;
+            warnings = goal::upgrade_warnings(&session.client, &bundle, &governance, timeout).await?;
             if let Goal::Controls(namespace) = goal
                 && !has_controls(&session.client, &governance, namespace, timeout).await?
             {
@@ -215,10 +217,10 @@ impl ChangeArgs {
                 return Ok(Report { summary, json, text });
             }
             let height = submit(other.as_ref().unwrap_or(session), &before, &bundle, output, timeout).await?;
-            Ok(Report::completed(&bundle, summary, height))
+            Ok::<_, CliError>(Report::completed(&bundle, summary, height))
         };
         let Some(first) = first else {
-            return deliver(bundle, "").await.map(Some);
+            return Ok(Some(deliver(bundle, "").await?.with_warnings(warnings)));
         };
         if let Some(change) = &bundle.change {
             check_change(&before.membership, change)?;

@@ -91,6 +91,22 @@ fn rules_reach_every_shard_and_read_only_their_own() {
         assert_eq!(run(format!("{{{one}}}")).expect(6).error().0, "read_on_other_shard");
         run(format!("{{{two}}}")).expect(0);
     }
+    let unreadable = json!({"op": "put", "key": format!("{{{two}}}a"), "value": "text"});
+    network.write(
+        "both.json",
+        json!([put(one, format!("{{{one}}}")), unreadable]).to_string(),
+    );
+    assert_has(
+        &refused_by(network.run("tx apply both.json"), "parent").error().1,
+        "not valid JSON",
+    );
+
+    // The head of each family has no parent.
+    let report = network.run("rules check").expect(1).json();
+    assert_eq!(
+        [&report["checked"], &report["failed"], &report["keys"][0]["key"]],
+        ["122", "60", "{0}"]
+    );
 }
 
 mod full_tier {

@@ -184,6 +184,7 @@ fn imports(network: &Network) {
     assert_has(&forecast.err, "(error: new.parent");
     let imported = refused_by(network.run(&format!("{import} --save saved")), "parent");
     assert_has(&imported.err, "quipu rules explain");
+    assert_has(&imported.err, "evaluation error (new.parent");
     let imported = imported.json();
     assert_eq!(
         [&imported["applied"], &imported["failed"]].map(number),
@@ -234,7 +235,7 @@ fn payment_limit(network: &Network) {
     );
     assert_eq!(
         network.ok("rules set cash.toml --namespace cash")["warnings"],
-        json!([])
+        json!(["no test expects a refusal by rule 'limit'"])
     );
     for line in [
         "transfer 5.01 --to client/shop",

@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{try_join, try_join_all};
 use parking_lot::RwLock;
+use quipu_ledger::governance::Level;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::rule_list::{CompiledRules, RuleList};
@@ -40,8 +41,8 @@ pub(super) struct KnownRules {
     pub(super) all: RulesByNamespace,
     /// Only the rules that call `get` or `raw`, which suffice to declare reads.
     pub(super) reading: RulesByNamespace,
-    /// Read at its first use, because writes without reading rules never need it.
-    membership: Arc<OnceCell<Membership>>,
+    /// The members and the chain's level. Read at their first use, because writes without reading rules never need them.
+    chain: Arc<OnceCell<(Membership, Level)>>,
     /// The policy records and shard records that evaluations have asked for.
     pub(super) layout: Arc<RwLock<Values>>,
     read_at: Instant,
@@ -52,11 +53,14 @@ pub(super) fn compile(list: RuleList) -> Result<Arc<CompiledRules>, ReadError> {
 }
 
 impl KnownRules {
-    pub(super) async fn membership(&self, client: &Client, timeout: Duration) -> Result<&Membership, ReadError> {
+    pub(super) async fn chain(&self, client: &Client, timeout: Duration) -> Result<&(Membership, Level), ReadError> {
         // Concurrent callers take turns if the read fails, so the wait counts against the timeout.
         let started = Instant::now();
-        let read = || Box::pin(client.membership(timeout.saturating_sub(started.elapsed())));
-        self.membership.get_or_try_init(read).await
+        let read = || {
+            let left = timeout.saturating_sub(started.elapsed());
+            Box::pin(try_join(client.membership(left), client.level(left)))
+        };
+        self.chain.get_or_try_init(read).await
     }
 }
 
@@ -99,11 +103,11 @@ impl Client {
     /// Returns the cache, once it has the rules of `namespaces`.
     pub(super) async fn known_rules(
         &self,
-        namespaces: &BTreeSet<&Namespace>,
+        namespaces: &BTreeSet<Namespace>,
         timeout: Duration,
     ) -> Result<Arc<KnownRules>, ReadError> {
         let cache = &self.0.rules;
-        let suffices = |known: &Arc<KnownRules>| namespaces.iter().all(|name| known.all.contains_key(*name));
+        let suffices = |known: &Arc<KnownRules>| namespaces.iter().all(|name| known.all.contains_key(name));
         if let Some(known) = cache.current().filter(suffices) {
             return Ok(known);
         }
@@ -117,7 +121,7 @@ impl Client {
 
     async fn load_rules(
         &self,
-        namespaces: &BTreeSet<&Namespace>,
+        namespaces: &BTreeSet<Namespace>,
         timeout: Duration,
     ) -> Result<Arc<KnownRules>, ReadError> {
         let lists = try_join_all(namespaces.iter().map(|name| self.rules(name, None, timeout))).await?;
@@ -125,13 +129,13 @@ impl Client {
             || KnownRules {
                 all: BTreeMap::new(),
                 reading: BTreeMap::new(),
-                membership: Arc::default(),
+                chain: Arc::default(),
                 layout: Arc::default(),
                 read_at: Instant::now(),
             },
             Arc::unwrap_or_clone,
         );
-        for (&namespace, mut list) in namespaces.iter().zip(lists) {
+        for (namespace, mut list) in namespaces.iter().zip(lists) {
             known.all.insert(namespace.clone(), compile(list.clone())?);
             list.0
                 .retain(|rule| compile(RuleList(vec![rule.clone()])).is_ok_and(|one| one.reads_other_keys()));

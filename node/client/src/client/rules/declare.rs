@@ -1,17 +1,19 @@
 //! Evaluates rules on a node's state, to find the keys that a transaction must declare, or to predict its verdict.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
 use quipu_crypto::key::PublicKey;
+use quipu_ledger::governance::Level;
 use quipu_ledger::limits::MAX_OPERATIONS;
 use quipu_ledger::membership::{Member, Membership};
 use quipu_ledger::operation::{Namespace, Operation, Version};
 use quipu_ledger::policy::Detail;
 use quipu_ledger::result::Reason;
-use quipu_ledger::rule_list::{DryRun, DryRunInput, Lookup, RuleList, dry_run};
+use quipu_ledger::rule_list::{DryRun, DryRunInput, Lookup, RuleList, dry_run_with, owned_namespace};
 use quipu_ledger::shard::{Bucket, SHARD_PREFIX, ShardRecord};
 use quipu_ledger::state::StateKey;
 use quipu_ledger::step::is_step;
@@ -40,12 +42,18 @@ pub(super) struct StateSource<'a> {
     pub(super) before: Option<Version>,
 }
 
-pub(super) fn written_namespaces<'a>(legs: &Legs<'a>) -> BTreeSet<&'a Namespace> {
+/// The namespaces whose rules may check the writes of `legs`.
+pub(super) fn checked_namespaces(legs: &Legs<'_>) -> BTreeSet<Namespace> {
     let operations = legs.iter().flat_map(|(_, operations)| *operations);
     operations
         .filter(|operation| operation.writes())
-        .map(Operation::namespace)
+        .map(|operation| checked_namespace(operation).into_owned())
         .collect()
+}
+
+/// The rules of an owned namespace also check the claims and hand-overs in its companion.
+fn checked_namespace(write: &Operation) -> Cow<'_, Namespace> {
+    owned_namespace(write.namespace()).map_or(Cow::Borrowed(write.namespace()), Cow::Owned)
 }
 
 pub(super) fn with_members<'a>(
@@ -79,17 +87,32 @@ impl Client {
         operations: &[Operation],
         timeout: Duration,
     ) -> Result<Vec<Operation>, RulesError> {
-        let may_read = |operation: &Operation| operation.writes() && self.0.rules.may_read(operation.namespace());
+        self.declare_reads_with_memo(sender, operations, &[], timeout).await
+    }
+
+    /// Like [`Self::declare_reads`], for a transaction with a memo, on which the keys that rules read can depend.
+    ///
+    /// # Errors
+    /// [`RulesError`].
+    pub async fn declare_reads_with_memo(
+        &self,
+        sender: PublicKey,
+        operations: &[Operation],
+        memo: &[u8],
+        timeout: Duration,
+    ) -> Result<Vec<Operation>, RulesError> {
+        let may_read =
+            |operation: &Operation| operation.writes() && self.0.rules.may_read(&checked_namespace(operation));
         if !operations.iter().any(may_read) || is_step(operations) {
             return Ok(Vec::new());
         }
         let (legs, limit) = ([(sender, operations)], timeout.checked_div(4).unwrap_or_default());
-        let namespaces = written_namespaces(&legs);
+        let namespaces = checked_namespaces(&legs);
         let Ok(known) = self.known_rules(&namespaces, limit).await else {
             return Ok(Vec::new());
         };
         self.refuse_plain_values(operations, timeout).await?;
-        let run = Box::pin(self.find_reads(&known, &legs, timeout)).await?;
+        let run = Box::pin(self.find_reads(&known, &legs, memo, timeout)).await?;
         Ok(run.map(|run| run.requires(0).collect()).unwrap_or_default())
     }
 
@@ -99,12 +122,12 @@ impl Client {
         for (_, operations) in legs {
             self.refuse_plain_values(operations, timeout).await?;
         }
-        let namespaces = written_namespaces(legs);
+        let namespaces = checked_namespaces(legs);
         if !namespaces.iter().any(|namespace| self.0.rules.may_read(namespace)) {
             return Ok(None);
         }
         let known = self.known_rules(&namespaces, timeout).await?;
-        self.find_reads(&known, legs, timeout).await
+        self.find_reads(&known, legs, &[], timeout).await
     }
 
     /// Whether a transaction failed because the rules, or the keys that they read, changed after
@@ -142,14 +165,34 @@ impl Client {
         overrides: &BTreeMap<StateKey, Option<Vec<u8>>>,
         timeout: Duration,
     ) -> Result<DryRun, RulesError> {
+        self.try_rules_with_memo(sender, operations, &[], replaced, overrides, timeout)
+            .await
+    }
+
+    /// Like [`Self::try_rules`], for a transaction with a memo.
+    ///
+    /// # Errors
+    /// [`RulesError`].
+    pub async fn try_rules_with_memo(
+        &self,
+        sender: PublicKey,
+        operations: &[Operation],
+        memo: &[u8],
+        replaced: Option<(&Namespace, &RuleList)>,
+        overrides: &BTreeMap<StateKey, Option<Vec<u8>>>,
+        timeout: Duration,
+    ) -> Result<DryRun, RulesError> {
         let legs = [(sender, operations)];
-        let known = self.known_rules(&written_namespaces(&legs), timeout).await?;
-        let mut rules = known.all.clone();
+        let known = self.known_rules(&checked_namespaces(&legs), timeout).await?;
+        let (mut rules, mut level) = (known.all.clone(), Level::RULES);
         if let Some((namespace, list)) = replaced {
             let invalid = |error| ReadError::from(ClientError::Setup(format!("the rules do not compile: {error}")));
-            rules.insert(namespace.clone(), Arc::new(list.clone().compile().map_err(invalid)?));
+            let compiled = list.clone().compile().map_err(invalid)?;
+            // Setting these rules would include the upgrade that they need.
+            level = compiled.level();
+            rules.insert(namespace.clone(), Arc::new(compiled));
         }
-        self.evaluate_now(&known, (&rules, true), &legs, overrides, timeout)
+        self.evaluate_now(&known, (&rules, level, true), &legs, memo, overrides, timeout)
             .await
     }
 
@@ -158,13 +201,21 @@ impl Client {
         &self,
         known: &KnownRules,
         legs: &Legs<'_>,
+        memo: &[u8],
         timeout: Duration,
     ) -> Result<Option<DryRun>, RulesError> {
         if !known.reading.values().any(|rules| rules.reads_other_keys()) {
             return Ok(None);
         }
         match self
-            .evaluate_now(known, (&known.reading, false), legs, &Values::new(), timeout)
+            .evaluate_now(
+                known,
+                (&known.reading, Level::RULES, false),
+                legs,
+                memo,
+                &Values::new(),
+                timeout,
+            )
             .await
         {
             Err(RulesError::UnknownSender(_)) => Ok(None),
@@ -176,13 +227,15 @@ impl Client {
     async fn evaluate_now(
         &self,
         known: &KnownRules,
-        (rules, trace): (&RulesByNamespace, bool),
+        (rules, needed, trace): (&RulesByNamespace, Level, bool),
         legs: &Legs<'_>,
+        memo: &[u8],
         overrides: &Values,
         timeout: Duration,
     ) -> Result<DryRun, RulesError> {
+        let (membership, level) = known.chain(self, timeout).await?;
         let input = DryRunInput {
-            legs: &with_members(legs, known.membership(self, timeout).await?)?,
+            legs: &with_members(legs, membership)?,
             rules,
             time: self.expected_block_time(),
             declare_reads: true,
@@ -192,6 +245,8 @@ impl Client {
         let run = self
             .evaluate(
                 &input,
+                needed.max(*level),
+                memo,
                 &StateSource {
                     overrides,
                     layout,
@@ -250,6 +305,8 @@ impl Client {
     pub(super) async fn evaluate(
         &self,
         input: &DryRunInput<'_>,
+        level: Level,
+        memo: &[u8],
         source: &StateSource<'_>,
         timeout: Duration,
     ) -> Result<DryRun, RulesError> {
@@ -261,13 +318,13 @@ impl Client {
                     .or_else(|| source.layout.read().get(key).cloned())
                     .map(Lookup::from)
             };
-            let mut run = dry_run(input, &mut |key| known(key).unwrap_or(Lookup::Unknown));
+            let mut run = dry_run_with(input, level, memo, &mut |key| known(key).unwrap_or(Lookup::Unknown));
             if run.unknown.is_empty() {
                 return Ok(run);
             }
             // `all` stops at the first key that seems absent, so a list of references would take a round for each.
             if keys > 0 && source.before.is_none() {
-                dry_run(input, &mut |key| {
+                dry_run_with(input, level, memo, &mut |key| {
                     known(key).unwrap_or_else(|| {
                         run.unknown.insert(key.clone());
                         (!is_layout(key)).then(Vec::new).into()

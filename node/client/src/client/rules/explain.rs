@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use quipu_crypto::id::TransactionId;
+use quipu_crypto::id::{Height, TransactionId};
 use quipu_ledger::block::Header;
+use quipu_ledger::governance::{Approved, Level, Upgrade};
 use quipu_ledger::intent::StatusRecord;
 use quipu_ledger::operation::Operation;
 use quipu_ledger::rule_list::{DryRun, DryRunInput};
@@ -13,7 +14,7 @@ use quipu_ledger::system::system_namespace;
 
 use super::RulesError;
 use super::cache::{RulesByNamespace, compile};
-use super::declare::{Legs, StateSource, with_members, written_namespaces};
+use super::declare::{Legs, StateSource, checked_namespaces, with_members};
 use crate::client::values::Values;
 use crate::protocol::{RequestBody, ResponseBody, TransactionStatus, Unavailable};
 use crate::{Client, ReadError, ReadOptions};
@@ -31,7 +32,7 @@ pub struct Explained {
 }
 
 impl Client {
-    /// Evaluates a transaction with the rules, members, time and values that it had. For a step that decides or
+    /// Evaluates a transaction with the rules, members, level, time and values that it had. For a step that decides or
     /// finishes an intent, it evaluates the step that prepared or refused the intent on this ledger.
     ///
     /// # Errors
@@ -84,7 +85,20 @@ impl Client {
                 Vec::new()
             }
         };
-        self.explain_legs(status, block.header(), &legs, timeout).await
+        // The memo of a step is the relayer's.
+        let memo = if step.is_none() { body.memo.as_slice() } else { &[] };
+        self.explain_legs(status, block.header(), &legs, memo, timeout).await
+    }
+
+    /// The level at which rules ran in the block at `height`. The records of upgrades never change, so it needs no history.
+    async fn rules_level_in(&self, height: Height, timeout: Duration) -> Result<Level, ReadError> {
+        let (system, all) = (system_namespace(), ReadOptions::default());
+        let records = self.scan(&system, b"level/", &all, timeout).await?.items;
+        let earlier = records.iter().filter(|record| record.version.height < height);
+        let upgrades = earlier.flat_map(|record| Approved::<Upgrade>::decode(&record.value));
+        Ok(upgrades
+            .map(|upgrade| upgrade.request.level)
+            .fold(Level::RULES, Level::max))
     }
 
     async fn explain_legs(
@@ -92,13 +106,14 @@ impl Client {
         status: TransactionStatus,
         header: &Header,
         legs: &Legs<'_>,
+        memo: &[u8],
         timeout: Duration,
     ) -> Result<Explained, RulesError> {
         let mut rules = RulesByNamespace::new();
-        for namespace in written_namespaces(legs) {
-            let list = self.rules(namespace, header.height.previous(), timeout).await?;
+        for namespace in checked_namespaces(legs) {
+            let list = self.rules(&namespace, header.height.previous(), timeout).await?;
             if !list.0.is_empty() {
-                rules.insert(namespace.clone(), compile(list)?);
+                rules.insert(namespace, compile(list)?);
             }
         }
         let members = self.read_block(header.membership, timeout).await?;
@@ -114,7 +129,8 @@ impl Client {
             layout: &RwLock::default(),
             before: Some(status.version),
         };
-        let report = self.evaluate(&input, &source, timeout).await?;
+        let level = self.rules_level_in(header.height, timeout).await?;
+        let report = self.evaluate(&input, level, memo, &source, timeout).await?;
         let operations = legs.iter().flat_map(|(_, operations)| *operations).cloned().collect();
         Ok(Explained {
             status,

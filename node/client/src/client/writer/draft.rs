@@ -114,11 +114,16 @@ impl Writer {
         let ((), claimed, mut reads) = tokio::join!(
             self.refresh_expiry(),
             self.claim(operations),
-            self.client.declare_reads(sender, operations, self.timeout)
+            self.client
+                .declare_reads_with_memo(sender, operations, &self.memo, self.timeout)
         );
         let Claimed { operations, added } = claimed?;
         if added > 0 {
-            reads = Box::pin(self.client.declare_reads(sender, &operations, self.timeout)).await;
+            reads = Box::pin(
+                self.client
+                    .declare_reads_with_memo(sender, &operations, &self.memo, self.timeout),
+            )
+            .await;
         }
         let undeclarable = reads.as_ref().err().cloned();
         let mut draft = Draft::declared(operations, reads.unwrap_or_default());

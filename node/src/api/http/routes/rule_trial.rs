@@ -11,10 +11,11 @@ use axum::http::HeaderMap;
 use quipu_client::protocol::{Rejection, Unavailable};
 use quipu_client::rules::{MAX_LOADED_BYTES, RulesError};
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_LEGS, MAX_OPERATIONS, MAX_TRANSACTION_BYTES};
+use quipu_ledger::governance::Level;
+use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_LEGS, MAX_MEMO_BYTES, MAX_OPERATIONS, MAX_TRANSACTION_BYTES};
 use quipu_ledger::operation::{Condition, Operation};
 use quipu_ledger::policy::Detail;
-use quipu_ledger::rule_list::{DryRun, DryRunInput, Lookup, dry_run};
+use quipu_ledger::rule_list::{DryRun, DryRunInput, Lookup, dry_run_with, owned_namespace};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -43,6 +44,8 @@ pub(in crate::api::http) struct TrialRequest {
     /// A member's public key, in hex.
     sender: Option<String>,
     operations: Option<Vec<TrialOperation>>,
+    /// The transaction's memo; empty by default. An intent has none.
+    memo: Option<Text>,
     legs: Option<Vec<TrialLeg>>,
 }
 
@@ -139,14 +142,31 @@ pub(in crate::api::http) async fn post(
     let permit = tokio::time::timeout(QUEUE_TIMEOUT, api.trial_permits.acquire()).await;
     let _permit = permit.map_err(|_| Unavailable::Busy)?;
     tokio::task::block_in_place(|| {
-        let (legs, records) = (parse(&bytes)?, api.records(None)?);
-        let run = evaluate(&api, &records, &legs)?;
+        let ((legs, memo), records) = (parse(&bytes)?, api.records(None)?);
+        let run = evaluate(&api, &records, &legs, &memo)?;
         memory.json(&TrialView::new(&run, legs.len(), records.height.into()))
     })
 }
 
-fn parse(bytes: &[u8]) -> Result<Vec<Leg>, Problem> {
+fn bytes_of(text: Text) -> Result<Vec<u8>, Problem> {
+    match text {
+        Text::Text(text) => Ok(text.into_bytes()),
+        Text::Hex { hex } => hex::decode(hex).map_err(|error| Problem::invalid(format!("'hex' is invalid: {error}"))),
+    }
+}
+
+/// The legs and the memo of a request.
+fn parse(bytes: &[u8]) -> Result<(Vec<Leg>, Vec<u8>), Problem> {
     let request: TrialRequest = body::json(bytes)?;
+    let memo = request.memo.map(bytes_of).transpose()?.unwrap_or_default();
+    if memo.len() > MAX_MEMO_BYTES {
+        return Err(Problem::invalid(format!("'memo' has more than {MAX_MEMO_BYTES} bytes")));
+    }
+    if request.legs.is_some() && !memo.is_empty() {
+        return Err(Problem::invalid(
+            "an intent has no memo; give 'memo' only with 'operations'",
+        ));
+    }
     let legs = match (request.sender, request.operations, request.legs) {
         (Some(sender), Some(operations), None) => vec![TrialLeg { sender, operations }],
         (None, None, Some(legs)) if legs.len() <= MAX_LEGS => legs,
@@ -171,19 +191,14 @@ fn parse(bytes: &[u8]) -> Result<Vec<Leg>, Problem> {
         let operations = leg.operations.into_iter().map(|operation| operation.parse(&mut room));
         Ok((sender, operations.collect::<Result<_, _>>()?))
     };
-    legs.into_iter().map(parse_leg).collect()
+    Ok((legs.into_iter().map(parse_leg).collect::<Result<_, Problem>>()?, memo))
 }
 
 impl TrialOperation {
     /// Takes the bytes of the key and the value from `room`.
     fn parse(self, room: &mut usize) -> Result<Operation, Problem> {
         let mut bytes = |text| {
-            let bytes = match text {
-                Text::Text(text) => text.into_bytes(),
-                Text::Hex { hex } => {
-                    hex::decode(hex).map_err(|error| Problem::invalid(format!("'hex' is invalid: {error}")))?
-                }
-            };
+            let bytes = bytes_of(text)?;
             let too_large = || format!("the keys and values have more than {MAX_TRANSACTION_BYTES} bytes");
             *room = room
                 .checked_sub(bytes.len())
@@ -210,7 +225,7 @@ impl TrialOperation {
     }
 }
 
-fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg]) -> Result<DryRun, Problem> {
+fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg], memo: &[u8]) -> Result<DryRun, Problem> {
     let (membership, mut senders, mut written) = (api.service.members.now(), Vec::new(), BTreeSet::new());
     for (sender, operations) in legs {
         senders.push((
@@ -225,10 +240,8 @@ fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg]) -> Result<DryRun, Pr
     }
     let mut rules = BTreeMap::new();
     for namespace in written {
-        rules.extend(
-            api.rule_list(records, namespace)?
-                .map(|(list, _)| (namespace.clone(), list)),
-        );
+        let namespace = owned_namespace(namespace).unwrap_or_else(|| namespace.clone());
+        rules.extend(api.rule_list(records, &namespace)?.map(|(list, _)| (namespace, list)));
     }
     let input = DryRunInput {
         legs: &senders,
@@ -237,7 +250,7 @@ fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg]) -> Result<DryRun, Pr
         declare_reads: true,
         trace: false,
     };
-    let run = run_on_store(records, &input)?;
+    let run = run_on_store(records, &input, api.service.store.level_at(records.height), memo)?;
     for read in run.reads.iter().filter(|read| read.is_sharded) {
         if records
             .read(|view| check_served(view, &read.namespace, &read.key, None))?
@@ -250,9 +263,9 @@ fn evaluate(api: &Api, records: &Records<'_>, legs: &[Leg]) -> Result<DryRun, Pr
     Ok(run)
 }
 
-fn run_on_store(records: &Records<'_>, input: &DryRunInput<'_>) -> Result<DryRun, Problem> {
+fn run_on_store(records: &Records<'_>, input: &DryRunInput<'_>, level: Level, memo: &[u8]) -> Result<DryRun, Problem> {
     let (mut room, mut failure) = (MAX_LOADED_BYTES, None);
-    let run = dry_run(input, &mut |key| {
+    let run = dry_run_with(input, level, memo, &mut |key| {
         if failure.is_none() {
             match records.read(|view| value_before(view, key, None)) {
                 Ok(value) if let Some(left) = room.checked_sub(value.as_ref().map_or(0, Vec::len)) => {
@@ -320,9 +333,9 @@ mod tests {
             ];
             let request = json!({"sender": sender.to_string(), "operations": operations_json(&operations)});
             let mut bytes = request.to_string().into_bytes();
-            prop_assert_eq!(parse(&bytes).unwrap(), [(sender, operations)]);
+            prop_assert_eq!(parse(&bytes).unwrap().0, [(sender, operations)]);
             *index.get_mut(&mut bytes) = byte;
-            for (_, operations) in parse(&bytes).unwrap_or_default() {
+            for (_, operations) in parse(&bytes).unwrap_or_default().0 {
                 prop_assert!(operations.iter().all(|operation| !operation.key().is_empty()));
             }
         }

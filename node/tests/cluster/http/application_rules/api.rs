@@ -3,8 +3,10 @@
 use quipu_client::ReadError;
 use quipu_client::rules::MAX_LOADED_BYTES;
 use quipu_crypto::id::Height;
+use quipu_ledger::governance::Level;
 use quipu_ledger::limits::{MAX_KEY_BYTES, MAX_LEGS, MAX_OPERATIONS, MAX_TRANSACTION_BYTES};
-use quipu_ledger::rule_list::RuleList;
+use quipu_ledger::policy::Policy;
+use quipu_ledger::rule_list::{RuleList, Trigger};
 use quipu_testkit::http::{self, Connection};
 use serde_json::json;
 
@@ -43,6 +45,29 @@ pub(super) fn a_trial_lists_the_missing_reads(bank: &Bank) {
     assert_eq!(namespaces[1].get("rules"), None, "its list is empty");
     assert_eq!(namespaces[3]["rules"], json!({"count": "4", "reads": true}));
     assert_eq!(bank.read("/v1/governance")["ruled"], json!(["cash", "trade"]));
+}
+
+pub(super) async fn a_trial_checks_a_claim_with_its_memo(bank: &Bank) {
+    let (governor, mut permit) = (&bank.governor, rule("permit", "raw('orders', memo) != null"));
+    permit.on = Trigger::Claim.bit();
+    governor.apply(vec![governor.upgrade(Level::APPLICATIONS)]).await;
+    governor.add_namespace("land", Policy::Owned).await;
+    governor.set_rules("land", vec![permit]).await;
+    assert_eq!(bank.read("/v1/rules/land")["rules"][0]["on"], json!(["claim"]));
+    let claim = trial(&[put("land.owner", "plot", "\0\x03ann")]);
+    let with_memo = |memo| {
+        let mut request = claim.clone();
+        request["memo"] = memo;
+        bank.try_rules(request)
+    };
+    let passed = with_memo(json!("o1")).expect(200);
+    assert_eq!(row(&passed, "verdict budget"), "pass 4044");
+    assert_eq!(rows(&passed["reads"], "key"), ["o1"]);
+    let refused = with_memo(json!({"hex": "61".repeat(1024)})).expect(200);
+    assert_eq!(row(&refused["rule"], "namespace name"), "land permit");
+    with_memo(json!("a".repeat(1025))).refused(400, "invalid_request");
+    bank.try_rules(json!({"legs": [claim], "memo": "o1"}))
+        .refused(400, "invalid_request");
 }
 
 pub(super) async fn a_trial_has_the_limits_of_a_transaction(bank: &Bank) {

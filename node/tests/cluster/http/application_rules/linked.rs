@@ -145,8 +145,10 @@ async fn check_shards(here: &Bank, there: &Bank) {
         error.rule().unwrap().to_string(),
         "rule 'parent' of namespace default: Mind parent."
     );
+    assert!(error.to_string().starts_with("Mind parent. (rule"), "{error}");
 
     let error = shards.apply(&[orphan]).await.unwrap_err();
+    assert!(error.to_string().starts_with("Mind parent. (rule"), "{error}");
     let LinkedError::Write(_, WriteError::RuleFailed { id, .. }) = error else {
         panic!("{error}")
     };

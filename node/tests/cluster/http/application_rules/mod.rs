@@ -142,5 +142,6 @@ fn a_ledger_enforces_and_explains_its_rules() {
         api::a_trial_has_the_limits_of_a_transaction(&bank).await;
         api::a_refusal_keeps_the_message_of_its_block(&bank).await;
         restarts::check_all(&bank).await;
+        api::a_trial_checks_a_claim_with_its_memo(&bank).await;
     });
 }

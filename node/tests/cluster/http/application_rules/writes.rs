@@ -36,7 +36,11 @@ pub(super) async fn the_example_rules_hold(governor: &Governor) {
     let WriteError::RuleFailed { id, .. } = error else {
         panic!("{error}")
     };
-    assert_eq!(error.to_string(), format!("transaction {id} had no effect: {NO_ORDER}"));
+    let (place, message) = NO_ORDER.split_once(": ").unwrap();
+    assert_eq!(
+        error.to_string(),
+        format!("{message} ({place}; transaction {id} had no effect)")
+    );
     ann.apply(&[[put("orders", "o2", "{}")], write].concat()).await.unwrap();
     // Both keys exist by now.
     let refusal = governor

@@ -81,7 +81,7 @@ impl Eval {
         let source = self.source()?;
         let bindings = Vec::from_iter(self.bindings.iter().map(|(name, value)| (name.as_str(), value.clone())));
         let caret = |offset| Position::of(&source, offset).excerpt;
-        let result = cel::eval(&source, &bindings, &mut Budget::new(EVAL_STEPS))
+        let result = cel::eval(&source, &bindings, &mut Budget::at_level_6(EVAL_STEPS))
             .map_err(|error| unsupported(format!("{}{}", error.message, caret(error.offset))))?;
         let value = result.map_err(|error| {
             // Scripts tell the two failures apart by this word.

@@ -6,8 +6,10 @@ mod tests;
 use std::path::Path;
 use std::sync::Arc;
 
+use quipu_ledger::governance::Level;
 use quipu_ledger::operation::Namespace;
-use quipu_ledger::rule_list::{CompiledRules, NamedRule, RuleList, WriteKind};
+use quipu_ledger::policy::Policy;
+use quipu_ledger::rule_list::{CompiledRules, NamedRule, RuleList, Trigger, WriteKind, on_values};
 use toml::de::{DeTable, DeValue};
 
 use super::case::TestCase;
@@ -34,6 +36,22 @@ impl RuleFile {
             None => Err(format!(" a rule file has at most {MAX_FILE_BYTES} bytes")),
         };
         parsed.map_err(|text| CliError::general("invalid_rules", format!("{}:{text}", input::name(path))))
+    }
+
+    /// The policy that the file is written for, as far as its tests and its values of `on` show.
+    pub(super) fn implied_policy(&self) -> Option<Policy> {
+        let has = |trigger| self.rules.has_trigger(trigger);
+        (self.tests.iter().find_map(|(_, case)| case.policy()))
+            .or(has(Trigger::Allow).then_some(Policy::Assets))
+            .or((has(Trigger::Claim) || has(Trigger::HandOver)).then_some(Policy::Owned))
+    }
+
+    /// The likely mistakes in a namespace with `policy` at `level`, and the untested rules.
+    pub(super) fn warnings(&self, policy: Option<Policy>, level: Level) -> Vec<String> {
+        let names = self.rules.list().0.iter().map(|rule| &rule.name);
+        let untested = names.filter(|name| self.tests.iter().all(|(_, case)| case.expected.as_ref() != Some(name)));
+        let untested = untested.map(|name| format!("no test expects a refusal by rule '{name}'"));
+        self.rules.warnings(policy, level).into_iter().chain(untested).collect()
     }
 
     /// The error follows the file's name and a colon.
@@ -108,20 +126,21 @@ fn compile(text: &str, rules: &Node<'_>) -> Result<CompiledRules, Problem> {
 
 fn read_rule(name: &str, node: &Node<'_>) -> Result<NamedRule, Problem> {
     let fields = Fields::of(node, &["prefix", "on", "check", "message"])?;
-    let kind = |node: &Node<'_>| {
-        let found = WriteKind::ALL
-            .into_iter()
-            .find(|kind| node.get_ref().as_str() == Some(kind.name()));
-        found.ok_or_else(|| problem(node, "expected \"create\", \"update\" or \"delete\""))
+    let bit = |node: &Node<'_>| {
+        let found = on_values().find(|(name, _)| node.get_ref().as_str() == Some(name));
+        let names = || Vec::from_iter(on_values().map(|(name, _)| name)).join("\" or \"");
+        found
+            .map(|(_, bit)| bit)
+            .ok_or_else(|| problem(node, format!("expected \"{}\"", names())))
     };
-    let kinds = match fields.optional("on", array)? {
-        Some(nodes) => nodes.iter().map(kind).collect::<Result<_, _>>()?,
-        None => WriteKind::ALL.to_vec(),
+    let bits = match fields.optional("on", array)? {
+        Some(nodes) => nodes.iter().map(bit).collect::<Result<_, _>>()?,
+        None => WriteKind::ALL.map(WriteKind::bit).to_vec(),
     };
     Ok(NamedRule {
         name: name.to_owned(),
         prefix: fields.optional("prefix", bytes)?.unwrap_or_default(),
-        on: kinds.iter().fold(0, |bits, kind| bits | kind.bit()),
+        on: bits.iter().fold(0, |all, bit| all | bit),
         check: string(fields.required("check")?)?,
         message: string(fields.required("message")?)?,
     })

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use clap::Args;
-use quipu_ledger::governance::SYSTEM_NAMESPACE;
+use quipu_ledger::governance::{Level, SYSTEM_NAMESPACE};
 use quipu_ledger::limits::MAX_POLICY_NAMESPACE_BYTES;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
@@ -15,7 +15,7 @@ use super::file::RuleFile;
 use super::test::run_tests;
 use crate::args::GlobalArgs;
 use crate::commands::governance::namespace::missing_error;
-use crate::commands::governance::reconfigure::{Goal, SharedChangeArgs};
+use crate::commands::governance::reconfigure::{Goal, SharedChangeArgs, has_keys};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::describe::quoted;
@@ -27,8 +27,9 @@ const QUOTES: [char; 2] = ['\'', '"'];
 pub(crate) struct Set {
     /// The rule file, at most 1 MiB; `-` is standard input.
     ///
-    /// It is TOML. Each `[rule.NAME]` has a `check` in CEL and a `message`. A key `prefix` and `on`, a list of "create",
-    /// "update" and "delete", limit it to some writes.
+    /// It is TOML. Each `[rule.NAME]` has a `check` in CEL and a `message`. A key `prefix` limits it to some writes. `on`
+    /// lists when it runs: "create", "update" and "delete", which are the default, or "claim", "hand-over", "allow" and
+    /// "transaction".
     file: PathBuf,
     /// The namespace whose rules are replaced.
     #[arg(long, value_parser = read_namespace)]
@@ -42,19 +43,9 @@ impl Set {
         let name = &self.namespace;
         require_rules_name(name)?;
         let file = RuleFile::read(&self.file, name)?;
-        let failures = Vec::from_iter(
-            run_tests(&file)
-                .into_iter()
-                .filter(|test| !test.ok)
-                .map(|test| test.text),
-        );
-        if !failures.is_empty() {
-            let text = format!(
-                "the file's tests fail, so no request was made:\n{}",
-                failures.join("\n")
-            );
-            return Err(CliError::general("tests_failed", text));
-        }
+        // Tests that fail at every level need no network.
+        let at_highest = require_passing(&file, Level::HIGHEST);
+        require_passing(&file, file.rules.level()).or(at_highest.clone())?;
         let goal = Goal::Rules(name.clone(), file.rules.list().clone());
         let exists = |membership: &Membership| membership.rights(name).is_some();
         self.asking
@@ -62,11 +53,43 @@ impl Set {
                 if !exists(membership) && !context.any_shard(&exists) {
                     return Err(missing_error(name));
                 }
-                let policy = context.client.policy(name, global.read_timeout()).await?;
-                let rules = file.rules.list().0.iter();
-                Ok(rules.flat_map(|rule| warnings(rule, membership, policy)).collect())
+                let chain = context.governance().await?;
+                let (policy, level) = (chain.policy(name), chain.level.max(file.rules.level()));
+                require_passing(&file, level).map_err(|error| match at_highest {
+                    Ok(()) => error.hint(format!(
+                        "they ran at protocol level {level}, and pass after `quipu network upgrade`"
+                    )),
+                    Err(_) => error,
+                })?;
+                let (rules, mut lines) = (&file.rules.list().0, file.warnings(policy, level));
+                lines.extend(rules.iter().flat_map(|rule| warnings(rule, membership, policy)));
+                if !rules.is_empty()
+                    && values_can_change(policy)
+                    && has_keys(context.client, name, global.read_timeout()).await?
+                {
+                    lines.push(format!(
+                        "existing values are not checked; `quipu rules check FILE --namespace {name}` lists those that \
+                         these rules cannot handle"
+                    ));
+                }
+                Ok(lines)
             })
     }
+}
+
+fn require_passing(file: &RuleFile, level: Level) -> Result<(), CliError> {
+    let failed = run_tests(file, level).into_iter().filter(|test| !test.ok);
+    let failures = String::from_iter(failed.map(|test| format!("\n{}", test.text)));
+    if failures.is_empty() {
+        return Ok(());
+    }
+    let text = format!("the file's tests fail, so no request was made:{failures}");
+    Err(CliError::general("tests_failed", text))
+}
+
+/// Whether `policy` allows updates and deletes, so that rules meet stored values as `old`.
+pub(super) const fn values_can_change(policy: Option<Policy>) -> bool {
+    !matches!(policy, Some(Policy::Assets | Policy::WriteOnce))
 }
 
 /// Fails if a namespace of this name can have no rules.
@@ -88,7 +111,7 @@ pub(super) fn is_known(membership: &Membership, name: &Namespace) -> bool {
 /// Likely mistakes that only the ledger shows. `policy` is that of the rule's namespace.
 fn warnings(rule: &NamedRule, membership: &Membership, policy: Option<Policy>) -> Vec<String> {
     // A search of the text is enough for a warning.
-    let calls = ["get(", "raw("]
+    let calls = ["get(", "raw(", "changes(", "paid("]
         .into_iter()
         .flat_map(|call| rule.check.split(call).skip(1));
     let literals = calls.filter_map(|rest| rest.trim_start().strip_prefix(QUOTES)?.split_once(QUOTES));
@@ -99,7 +122,7 @@ fn warnings(rule: &NamedRule, membership: &Membership, policy: Option<Policy>) -
         BTreeSet::from_iter(names.filter(|name| !Namespace::new(*name).is_ok_and(|name| is_known(membership, &name))));
     let unknown = unknown.iter().map(|name| {
         format!(
-            "reads the namespace {}, which does not exist, so writes that need it fail",
+            "reads the namespace {}, which does not exist, so it finds nothing there",
             quoted(name.as_bytes())
         )
     });

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quipu_ledger::display::escape_inline;
+use quipu_ledger::governance::Level;
 use quipu_ledger::operation::Namespace;
 use serde::Serialize;
 
@@ -20,7 +21,7 @@ use crate::output::rules::{bypass_warnings, counted};
 pub(crate) struct Test {
     /// The rule file, at most 1 MiB; `-` is standard input.
     file: PathBuf,
-    /// The namespace in which the tests write. It matters if a rule reads other keys of its own namespace.
+    /// The namespace in which the tests write. It matters if a rule names its own namespace, as in `get` or `changes`.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
 }
@@ -49,9 +50,9 @@ pub(super) struct TestView {
     pub(super) text: String,
 }
 
-pub(super) fn run_tests(file: &RuleFile) -> Vec<TestView> {
+pub(super) fn run_tests(file: &RuleFile, level: Level) -> Vec<TestView> {
     let run = |(line, case): &(usize, TestCase)| {
-        let report = case.run(&file.rules);
+        let report = case.run(&file.rules, level);
         let (refusal, steps, budget) = (report.refusal.as_ref(), report.steps, report.budget);
         let (result, error) = (
             refusal.map(|it| it.rule.name.as_str()),
@@ -91,7 +92,7 @@ pub(super) fn run_tests(file: &RuleFile) -> Vec<TestView> {
 impl Test {
     pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let file = RuleFile::read(&self.file, &self.namespace)?;
-        let (tests, list) = (run_tests(&file), file.rules.list());
+        let (tests, list) = (run_tests(&file, Level::HIGHEST), file.rules.list());
         let [passed, failed] = [true, false].map(|ok| tests.iter().filter(|test| test.ok == ok).count());
         let lines = String::from_iter(tests.iter().map(|test| format!("{}\n", test.text)));
         let text = format!(
@@ -99,16 +100,15 @@ impl Test {
             counted(list.0.len(), "rule"),
             counted(passed, "test")
         );
-        let untested = list
-            .0
-            .iter()
-            .filter(|rule| tests.iter().all(|test| test.expect != rule.name));
-        let untested = untested.map(|rule| format!("no test expects a refusal by rule '{}'", rule.name));
         let view = ReportView {
             rules: list.0.len().to_string(),
             passed: passed.to_string(),
             failed: failed.to_string(),
-            warnings: bypass_warnings(list).into_iter().chain(untested).collect(),
+            warnings: [
+                bypass_warnings(list),
+                file.warnings(file.implied_policy(), Level::HIGHEST),
+            ]
+            .concat(),
             tests,
         };
         output.data(&to_json(&view), text)?;

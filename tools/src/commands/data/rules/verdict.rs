@@ -8,9 +8,10 @@ use quipu_client::protocol::Consistency;
 use quipu_client::rules::RuleRefusal;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::TransactionId;
+use quipu_ledger::limits::MAX_MEMO_BYTES;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::Detail;
-use quipu_ledger::rule_list::{DryRun, Refusal};
+use quipu_ledger::rule_list::{DryRun, Refusal, owned_namespace};
 use quipu_ledger::shard::plain_key;
 use quipu_node::api::http::view::Text;
 use serde::Serialize;
@@ -44,6 +45,9 @@ pub(crate) struct Try {
     /// The namespace of --rules, and of the operations that do not name one.
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
+    /// The transaction's memo (default: none).
+    #[arg(long, default_value = "", hide_default_value = true)]
+    memo: String,
     #[command(flatten)]
     claims: ClaimArgs,
     #[command(flatten)]
@@ -87,6 +91,9 @@ struct ReadView<'r> {
 impl Try {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let (namespace, timeout) = (&self.namespace, global.read_timeout());
+        if self.memo.len() > MAX_MEMO_BYTES {
+            return Err(CliError::usage(format!("--memo has more than {MAX_MEMO_BYTES} bytes")));
+        }
         let file = self
             .rules
             .as_ref()
@@ -112,7 +119,8 @@ impl Try {
             {
                 return Err(missing_error(name));
             }
-            if replaced.is_some() && operations.iter().all(|it| it.namespace() != namespace) {
+            let is_checked = |name: &Namespace| owned_namespace(name).as_ref().unwrap_or(name) == namespace;
+            if replaced.is_some() && !operations.iter().map(Operation::namespace).any(is_checked) {
                 let text = format!("--rules is for namespace '{namespace}', which no operation uses");
                 return Err(CliError::usage(text).hint("name the namespace of the rules with --namespace"));
             }
@@ -123,12 +131,24 @@ impl Try {
                 }
                 None => vec![(ledgers.first().network(), operations)],
             };
+            if groups.len() > 1 && !self.memo.is_empty() {
+                return Err(CliError::usage(
+                    "the keys are on several shards, so they need an intent, which has no --memo",
+                ));
+            }
             let (mut runs, earlier) = (Vec::new(), BTreeMap::new());
             for (network, stored) in groups {
                 let ledger = ledgers.get(network).await?;
                 let report = ledger
                     .client
-                    .try_rules(ledger.signer().public(), &stored, replaced, &earlier, timeout)
+                    .try_rules_with_memo(
+                        ledger.signer().public(),
+                        &stored,
+                        self.memo.as_bytes(),
+                        replaced,
+                        &earlier,
+                        timeout,
+                    )
                     .await?;
                 runs.push((stored, report));
             }

@@ -22,6 +22,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::rpc::locks::LockHolder;
 use crate::rpc::refusal;
+use crate::rpc::rule_cause::with_cause;
 use crate::rpc::write::{final_rejection, unresolved_error};
 use crate::session::Session;
 
@@ -102,7 +103,8 @@ pub(crate) async fn send_record(writer: &Writer, draft: Draft) -> Result<Deliver
 
 impl Finished {
     /// Reads what the report of a refusal needs.
-    pub(super) async fn read(client: &Client, delivery: Delivery, timeout: Duration) -> Result<Self, CliError> {
+    pub(super) async fn read(client: &Client, mut delivery: Delivery, timeout: Duration) -> Result<Self, CliError> {
+        delivery.rule = with_cause(client, delivery.status.id, delivery.rule).await;
         let is_repeat = matches!(delivery.detail, Some(Detail::AlreadyWritten | Detail::IdUsed))
             && Box::pin(refusal::is_repeat(
                 client,

@@ -27,6 +27,7 @@ use crate::output::{Output, describe, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::claims::ClaimArgs;
 use crate::rpc::locks::LockHolder;
+use crate::rpc::rule_cause::with_cause;
 use crate::rpc::shards::with_shard;
 use crate::rpc::write::long_lifetime;
 use crate::rpc::{chain_time, refusal};
@@ -229,7 +230,7 @@ impl Sender<'_> {
         Ok(Executed {
             status,
             detail: delivery.detail.filter(|_| is_confirmed),
-            rule: delivery.rule.filter(|_| is_confirmed),
+            rule: with_cause(&session.client, status.id, delivery.rule.filter(|_| is_confirmed)).await,
             claimed,
             certification,
             holder,

@@ -14,7 +14,7 @@ use quipu_ledger::membership::Membership;
 use serde_json::{Value, json};
 
 use super::bundle::submit_bundle;
-use super::goal::unapproved;
+use super::goal::{required_level, unapproved};
 use super::summary::RequestSummary;
 use super::{
     DescribeRequest as _, Goal, Inheritance, PrivateImpact, administrator_keys, await_stable_membership,
@@ -187,7 +187,7 @@ impl ActionArgs {
         let actions = [inheritance.map(|it| it.policies.clone()).unwrap_or_default(), actions].concat();
         let level = actions
             .iter()
-            .map(GovernanceAction::level)
+            .map(required_level)
             .chain(inheritance.map(|it| it.level))
             .max()
             .unwrap_or(governance.level);

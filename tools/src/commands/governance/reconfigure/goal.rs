@@ -48,10 +48,10 @@ impl Goal {
             Self::Level(level) => (*level, None),
             Self::Policy(namespace, policy) => (Level::POLICIES, set_policy(namespace, *policy)),
             Self::Controls(namespace) => (Level::PAYMENTS, set_policy(namespace, Policy::Assets)),
-            Self::Rules(namespace, list) => (
-                Level::RULES,
-                Some(GovernanceAction::SetRules(namespace.clone(), list.clone())),
-            ),
+            Self::Rules(namespace, list) => {
+                let action = GovernanceAction::SetRules(namespace.clone(), list.clone());
+                (required_level(&action), Some(action))
+            }
         };
         if governance.level < level {
             bundle.upgrade = Some(unapproved(Upgrade {
@@ -85,6 +85,42 @@ impl Goal {
             }
         }
     }
+}
+
+/// The lowest level that accepts `action`. For rules, it depends on what they use.
+pub(super) fn required_level(action: &GovernanceAction) -> Level {
+    match action {
+        GovernanceAction::SetRules(_, list) if let Ok(rules) = list.clone().compile() => rules.level(),
+        _ => action.level(),
+    }
+}
+
+/// A warning for each installed rule whose result the upgrade in `bundle` can change.
+pub(super) async fn upgrade_warnings(
+    client: &Client,
+    bundle: &RequestBundle,
+    governance: &ChainGovernance,
+    timeout: Duration,
+) -> Result<Vec<String>, CliError> {
+    let mut lines = Vec::new();
+    if bundle.upgrade.is_none() || governance.level != Level::RULES {
+        return Ok(lines);
+    }
+    let action = bundle.policy.as_ref().map(|it| &it.request.action);
+    for (name, policy) in &governance.policies {
+        if *policy == Policy::Assets
+            && !matches!(action, Some(GovernanceAction::SetRules(replaced, _)) if replaced == name)
+            && let Ok(rules) = client.rules(name, None, timeout).await?.compile()
+        {
+            lines.extend(
+                rules
+                    .upgrade_warnings()
+                    .iter()
+                    .map(|text| format!("in namespace {name}, {text}")),
+            );
+        }
+    }
+    Ok(lines)
 }
 
 pub(super) const fn unapproved<R>(request: R) -> Approved<R> {

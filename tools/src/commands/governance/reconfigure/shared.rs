@@ -10,6 +10,7 @@ use clap::Args;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use quipu_client::Client;
+use quipu_client::protocol::ChainGovernance;
 use quipu_ledger::membership::Membership;
 use serde_json::Value;
 
@@ -20,6 +21,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::rpc::levels::read_governance;
+use crate::rpc::membership::FetchedMembership;
 use crate::rpc::shard_set::{MissingShard, Shard, ShardSet};
 use crate::session::{READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
@@ -40,6 +42,7 @@ pub(crate) struct EditContext<'a> {
     pub(crate) client: &'a Client,
     /// Whether it is the ledger of `--network`.
     pub(crate) is_given: bool,
+    before: &'a FetchedMembership,
     shards: Option<&'a ShardSet>,
     timeout: Duration,
 }
@@ -64,6 +67,10 @@ impl<F: AsyncFn(&mut Membership, &EditContext<'_>) -> Result<Vec<String>, CliErr
 }
 
 impl EditContext<'_> {
+    pub(crate) async fn governance(&self) -> Result<ChainGovernance, CliError> {
+        read_governance(self.client, self.before, self.timeout).await
+    }
+
     /// Whether the change goes to all shards. An edit must then accept a membership that already has the change.
     pub(crate) const fn is_shard(&self) -> bool {
         self.shards.is_some()
@@ -207,6 +214,7 @@ impl Change<'_> {
             approvers,
             client,
             is_given,
+            before: &before,
             shards,
             timeout,
         };

@@ -25,6 +25,7 @@ use crate::output::intents::{intent_json, intent_lines};
 use crate::output::json::with_detail;
 use crate::output::{Output, atomic_file};
 use crate::rpc::refusal::cause_text;
+use crate::rpc::rule_cause;
 use crate::rpc::shards::{Rings, with_shard};
 use crate::session::keys::announce;
 use crate::session::ledgers::LedgerArgs;
@@ -102,7 +103,7 @@ pub(super) async fn refusing_rule(
 ) -> Option<RuleRefusal> {
     match status? {
         Some(IntentStatus::Refused(code)) if code.as_str() == Detail::RuleFailed.code() => {
-            ledgers.get(network).await.ok()?.refusing_rule(id).await
+            rule_cause::of_intent(&ledgers.get(network).await.ok()?, id).await
         }
         _ => None,
     }

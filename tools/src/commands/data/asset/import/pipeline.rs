@@ -28,6 +28,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
 use crate::rpc::refusal::reason_text;
+use crate::rpc::rule_cause::with_cause;
 use crate::rpc::rule_forecast::{FORECAST_BATCH, RuleForecast};
 use crate::session::{BULK_TIMEOUT, Session};
 
@@ -154,7 +155,11 @@ impl<'s> Importer<'s> {
         for rows in rows.chunks(FORECAST_BATCH) {
             let batch = rows
                 .iter()
-                .map(|row| row.prepared.operations())
+                .map(|row| {
+                    row.prepared
+                        .operations()
+                        .map(|operations| (operations, row.memo.as_slice()))
+                })
                 .collect::<Result<Vec<_>, _>>()?;
             for (row, report) in rows.iter().zip(forecast.run(client, &batch).await) {
                 refusals.extend(report?.refusal.map(|refusal| (row.line, CliError::from(&refusal))));
@@ -178,10 +183,12 @@ impl<'s> Importer<'s> {
                 && let Some((index, row)) = waiting.next_if(|(_, row)| accounts.try_start(row))
             {
                 let (operations, writer) = (row.prepared.operations()?, writer.with_memo(row.memo.clone()));
-                let (client, sender) = (session.client.clone(), session.key.public());
+                let (client, sender, memo) = (session.client.clone(), session.key.public(), row.memo.clone());
                 // An id pays once, so a repeated import need not sign the same transactions.
                 let response = async move {
-                    let reads = client.declare_reads(sender, &operations, timeout).await?;
+                    let reads = client
+                        .declare_reads_with_memo(sender, &operations, &memo, timeout)
+                        .await?;
                     send_record(&writer, Draft::declared(operations, reads)).await
                 };
                 in_flight.spawn(async move { (index, response.await) });
@@ -250,6 +257,7 @@ impl<'s> Importer<'s> {
         if let (Some(detail), None) = (detail, &rule) {
             self.explain(row, detail, status.version.height, None).await;
         } else {
+            let rule = with_cause(&self.session.client, status.id, rule).await;
             let text = reason_text(reason, detail, rule.as_ref(), &row.prepared.operations()?);
             let refusal = CliError::new(ExitKind::Rejected, reason.code(), text);
             self.summary.refuse(row, refusal.detail(detail).rule(rule.as_ref()));

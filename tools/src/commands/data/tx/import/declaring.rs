@@ -112,7 +112,10 @@ impl Declaring {
                 None => vec![(self.ledger.network(), item.content.operations().to_vec())],
             };
             for (network, stored) in routed {
-                groups.entry(network).or_default().extend([(index, stored)]);
+                groups
+                    .entry(network)
+                    .or_default()
+                    .extend([(index, (stored, [].as_slice()))]);
             }
         }
         let mut reports = BTreeMap::new();

@@ -25,6 +25,7 @@ use crate::rpc::block::status_json;
 use crate::rpc::claims::ClaimArgs;
 use crate::rpc::locks::LockHolder;
 use crate::rpc::refusal::linked_hint;
+use crate::rpc::rule_cause;
 use crate::rpc::shards::{find_shards, run_with_ledgers};
 use crate::session::{SUBMIT_TIMEOUT, Session};
 
@@ -196,6 +197,21 @@ async fn explain(shards: &Shards, operations: &[Operation], error: LinkedError) 
     let Some(detail) = error.detail() else {
         return error.into();
     };
+    if let LinkedError::RuleFailed(id, known) = error {
+        let mut rule = *known;
+        for (network, _) in shards.split(operations).unwrap_or_default() {
+            if let Ok(ledger) = shards.ledgers().get(network).await
+                && let Some(explained) = rule_cause::of_intent(&ledger, id).await
+            {
+                rule = explained;
+                break;
+            }
+        }
+        let text = format!("intent {id} was aborted, and had no effect: {rule}");
+        return CliError::refused(detail, text)
+            .hint(linked_hint(detail))
+            .rule(Some(&rule));
+    }
     let mut holder = LockHolder::default();
     for (network, stored) in shards.split(operations).unwrap_or_default() {
         if detail == Detail::Locked
