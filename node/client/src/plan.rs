@@ -23,6 +23,7 @@
 //! }
 //! ```
 
+mod allowance;
 mod context;
 mod draft;
 mod error;
@@ -42,6 +43,7 @@ use quipu_ledger::limits::MAX_OPERATIONS;
 use quipu_ledger::operation::{Namespace, Operation};
 use quipu_ledger::policy::{Detail, Name, Policy};
 
+pub use self::allowance::DraftAllowance;
 pub use self::context::{AssetContext, shell_word};
 pub use self::draft::{Deadline, Draft, DraftAction, DraftDefinition, DraftPayment, HoldReference};
 pub use self::error::PlanError;
@@ -142,9 +144,7 @@ impl Plan {
         let (operations, instruction) = match step {
             Step::Operation(operation) => (vec![operation.clone()], None),
             Step::Instruction(draft) => {
-                if draft.action.needs_level_4() {
-                    context.require_level_4().await?;
-                }
+                context.require_level(&draft.action).await?;
                 let mut prepared = draft.prepare(context, &instructions_of(&self.steps)).await?;
                 if let Some(id) = draft.id.as_ref().filter(|_| !context.is_offline()) {
                     let assets = context.assets(&draft.namespace).await?;
@@ -170,6 +170,13 @@ impl Plan {
             instruction,
         });
         Ok(())
+    }
+
+    /// Makes a require part of the last step, and checks it before that step. Call [`Self::make_repeatable`] first.
+    pub fn add_precondition(&mut self, require: Operation) {
+        if let Some(step) = self.steps.last_mut() {
+            step.operations.insert(0, require);
+        }
     }
 
     /// Makes the last step the same instruction each time that it is planned. If it has no id, it gets `default_id`. If

@@ -49,7 +49,7 @@ enum Kind {
     Ledger,
 }
 
-const ROUTES: [(&str, Kind); 29] = [
+const ROUTES: [(&str, Kind); 30] = [
     ("/v1/state/{namespace}", Kind::Scan),
     ("/v1/state/{namespace}/{*key}", Kind::Value),
     ("/v1/history/{namespace}/{*key}", Kind::History),
@@ -64,6 +64,7 @@ const ROUTES: [(&str, Kind); 29] = [
         Kind::Records,
     ),
     ("/v1/assets/{namespace}/{asset}/holds", Kind::Records),
+    ("/v1/assets/{namespace}/{asset}/allowances", Kind::Records),
     ("/v1/instructions/{namespace}/{owner}/{id}", Kind::Records),
     ("/v1/rules/{namespace}", Kind::Records),
     ("/v1/shards/{namespace}", Kind::Records),

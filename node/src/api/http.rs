@@ -354,6 +354,10 @@ fn router(settings: &HttpSettings, api: &Api) -> Router {
             "/v1/assets/{namespace}/{asset}/accounts/{account}/statement",
             get(routes::statement::get),
         )
+        .route(
+            "/v1/assets/{namespace}/{asset}/allowances",
+            get(routes::allowances::list),
+        )
         .route("/v1/assets/{namespace}/{asset}/holds", get(routes::accounts::holds))
         .route(
             "/v1/instructions/{namespace}/{owner}/{id}",

@@ -4,9 +4,11 @@
 //! applied. Anyone can put the same bytes into an ordinary namespace, where they pay nothing. An `outcome` of `None`
 //! stands for a transaction that has not been executed.
 
-use quipu_ledger::asset::{AssetAction, FoundInstruction, guards, instructions_in, issuer_guard};
+use quipu_ledger::asset::{AssetAction, FoundInstruction, RecordKey, guards, instructions_in, issuer_guard};
+use quipu_ledger::codec;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Operation;
+use quipu_ledger::policy::Policy;
 use quipu_ledger::result::Outcome;
 use quipu_node::api::http::instructions_json;
 use serde_json::{Value, json};
@@ -30,7 +32,20 @@ fn issuer_guard_of(found: &FoundInstruction) -> Option<Operation> {
     issuer_guard(&found.namespace, &found.instruction.asset, found.later_issuer.as_ref()?)
 }
 
-/// The operations that [`lines`] does not put into words: all but the guarded instructions and their guards.
+/// Whether `operation` is a condition on the status or the allowance that the instruction replaces.
+fn is_precondition(operation: &Operation, found: &FoundInstruction) -> bool {
+    let asset = found.instruction.asset.clone();
+    let record = match found.instruction.action.clone() {
+        AssetAction::Freeze(account, _) => RecordKey::Status(account, asset),
+        AssetAction::Allow { account, spender, .. } => RecordKey::Allowance(account, asset, spender),
+        _ => return false,
+    };
+    let balances = Policy::Assets.companion(&found.namespace);
+    !operation.writes() && balances.as_ref() == Some(operation.namespace()) && operation.key() == codec::encode(&record)
+}
+
+/// The operations that [`lines`] does not put into words: all but the guarded instructions, their guards and their
+/// preconditions.
 pub(crate) fn other_operations(operations: &[Operation]) -> Vec<&Operation> {
     let found = guarded(operations);
     let mut guards = Vec::from_iter(found.iter().filter_map(guards_of).flatten());
@@ -38,7 +53,8 @@ pub(crate) fn other_operations(operations: &[Operation]) -> Vec<&Operation> {
     let is_instruction = |index: u32| found.iter().any(|found| found.operation == index);
     let others = (0..)
         .zip(operations)
-        .filter(|(index, it)| !is_instruction(*index) && !guards.contains(it));
+        .filter(|(index, it)| !is_instruction(*index) && !guards.contains(it))
+        .filter(|(_, it)| !found.iter().any(|found| is_precondition(it, found)));
     others.map(|(_, operation)| operation).collect()
 }
 
@@ -87,6 +103,7 @@ pub(crate) fn lines(operations: &[Operation], outcome: Option<Outcome>) -> Strin
         };
         let until = match found.instruction.action {
             AssetAction::Hold { deadline, .. } => format!(", until {}", time_text(deadline)),
+            AssetAction::Allow { grant: Some(grant), .. } => format!(", until {}", time_text(grant.deadline)),
             _ => String::new(),
         };
         format!("\n{label:<13} {found}{until}")

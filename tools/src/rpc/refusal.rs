@@ -9,7 +9,7 @@ use quipu_client::protocol::TransactionStatus;
 use quipu_client::rules::RuleRefusal;
 use quipu_crypto::id::TransactionId;
 use quipu_ledger::asset::instructions_in;
-use quipu_ledger::governance::SYSTEM_NAMESPACE;
+use quipu_ledger::governance::{Level, SYSTEM_NAMESPACE};
 use quipu_ledger::operation::Operation;
 use quipu_ledger::policy::{Detail, Policy};
 use quipu_ledger::result::{Outcome, Reason};
@@ -17,6 +17,7 @@ use quipu_ledger::result::{Outcome, Reason};
 use crate::error::{CliError, ExitKind};
 use crate::output::{describe, instructions};
 use crate::rpc::block::failure_reason;
+use crate::rpc::rule_cause::with_cause;
 
 /// The hint for a put into an assets namespace that is not an instruction.
 pub(crate) const ASSETS_HINT: &str = "a namespace with the policy `assets` takes only instructions; use `quipu asset`";
@@ -24,6 +25,10 @@ pub(crate) const ASSETS_HINT: &str = "a namespace with the policy `assets` takes
 /// The hint for an instruction of protocol level 4 on a chain below it.
 pub(crate) const LEVEL_4_HINT: &str = "the administrators raise the chain to protocol level 4 with `quipu network \
                                        upgrade`; freezes and forced transfers need `quipu namespace allow-controls`";
+
+/// The hint for a grant or a draw on a chain below protocol level 6, or in a namespace without allowances.
+pub(crate) const ALLOWANCES_HINT: &str = "the administrators enable allowances with `quipu rules set` and a rule that \
+                                          has on = [\"allow\"], which also raises the chain to protocol level 6";
 
 /// Reads the precise cause if a policy refused the transaction. Also `None` if no node tells it in time, so that the
 /// known outcome is still reported.
@@ -40,7 +45,8 @@ pub(crate) async fn read_rule(
     timeout: Duration,
 ) -> Option<RuleRefusal> {
     detail.filter(|detail| *detail == Detail::RuleFailed)?;
-    Box::pin(client.refusal(status, operations, timeout)).await.ok()?.1
+    let (_, rule) = Box::pin(client.refusal(status, operations, timeout)).await.ok()?;
+    with_cause(client, status.id, rule).await
 }
 
 /// A cause in words: the rule with its message if that is known.
@@ -127,6 +133,13 @@ fn detail_hint(detail: Detail, operation: &Operation) -> &'static str {
         Detail::Malformed | Detail::ReadOnly if is_companion => {
             "change owners with `quipu owner transfer`, and balances with `quipu asset`"
         }
+        Detail::Malformed
+            if found
+                .iter()
+                .any(|it| it.instruction.action.level() == Level::APPLICATIONS) =>
+        {
+            ALLOWANCES_HINT
+        }
         Detail::Malformed if found.iter().any(|it| it.instruction.action.needs_level_4()) => LEVEL_4_HINT,
         Detail::Malformed => ASSETS_HINT,
         Detail::ReadOnly => "nothing can be deleted in a namespace with the policy `write-once` or `assets`",
@@ -193,7 +206,7 @@ pub(crate) const fn linked_hint(detail: Detail) -> &'static str {
     }
 }
 
-/// What to do after a refusal that protocol level 4 has added. Empty for any other.
+/// What to do after a refusal that protocol levels 4 and 6 have added for assets. Empty for any other.
 pub(crate) const fn payments_hint(detail: Detail) -> &'static str {
     match detail {
         Detail::NotAssets => "`quipu namespace list` shows the policies",
@@ -208,6 +221,10 @@ pub(crate) const fn payments_hint(detail: Detail) -> &'static str {
             "`quipu asset statement` shows the payment's id and accounts; --offline can refund only a transfer"
         }
         Detail::ExceedsPayment => "without an amount, `quipu asset refund` pays back what is left",
+        Detail::NoAllowance | Detail::ExceedsAllowance => {
+            "`quipu asset balance` lists an account's allowances, and its owner grants one with `quipu asset allow`"
+        }
+        Detail::AllowancesOff => ALLOWANCES_HINT,
         Detail::IssuerMismatch => "end the issuer's holds and pause its payments, then accept again",
         _ => "",
     }

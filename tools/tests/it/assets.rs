@@ -1,5 +1,6 @@
 //! `quipu asset`, and instructions in files, receipts and proofs, against one real node.
 
+mod allowances;
 mod back_office;
 mod controls;
 mod repeated_imports;
@@ -10,6 +11,7 @@ use quipu_ledger::codec;
 use quipu_ledger::proof::StateProof;
 use serde_json::{Value, json};
 
+use crate::gateway::Gateway;
 use crate::run::network::Network;
 use crate::run::{CommandOutput, text};
 
@@ -69,6 +71,15 @@ impl Bank {
     fn balance(&self, account: &str) -> String {
         let balance = self.ok(&format!("asset balance {account} EUR!"));
         format!("{} + {}", text(&balance["available"]), text(&balance["held"]))
+    }
+
+    /// The first operation of the transaction that a command has sent.
+    fn first_operation(&self, result: &Value) -> Value {
+        self.ok(&format!("tx show {}", text(&result["id"])))["operations"][0].take()
+    }
+
+    fn gateway(&self) -> Gateway {
+        Gateway::start(self.0.dir(), &self.0.path("gateway"), &[])
     }
 
     fn write(&self, name: &str, content: &str) {

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quipu_client::crypto::id::TimeMs;
 use quipu_client::ledger::asset::{
-    Account, AccountStatus, Amount, AssetAction, FreezeScope, InstructionId, Payment, RecordKey, StatementFilter,
+    Account, AccountStatus, Amount, AssetAction, FreezeScope, Grant, InstructionId, Payment, RecordKey, StatementFilter,
 };
 use quipu_client::ledger::codec;
 use quipu_client::ledger::operation::{Condition, Namespace};
@@ -164,6 +164,24 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
         network.ok(&format!("tx show {}", late.id.unwrap()))["instructions"][0]["issuer"],
         "client"
     );
+
+    network.write(
+        "allow.toml",
+        r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#,
+    );
+    network.ok("rules set allow.toml --namespace cash");
+    let (limit, deadline) = (Amount::new(5).unwrap(), TimeMs(u64::MAX));
+    let allow = AssetAction::Allow {
+        account: account("client"),
+        spender: account("development").owner,
+        grant: Some(Grant { limit, deadline }),
+    };
+    make("mandate", allow).await;
+    make("debit", AssetAction::Draw(payment("client", "client/b", 2))).await;
+    let allowances = cash
+        .allowances(&account("client"), &euro, &ReadOptions::default())
+        .await;
+    assert_eq!(allowances.unwrap().items[0].1.left, 3);
 
     let newest_first = StatementFilter {
         reverse: true,

@@ -97,6 +97,7 @@ def use_assets():
         {"op": "open", "account": payee},
         {"op": "issue", "amount": "100", "to": payer},
         {"op": "hold", "amount": "1", "from": payer, "to": payee, "deadline": "1h"},
+        {"op": "allow", "amount": "5", "account": payer, "spender": "client", "deadline": "1h"},
     ]
     apply("cash", *({"asset": "EUR", **operation} for operation in operations))
     payment = {"namespace": "cash", "asset": "EUR", "from": payer, "to": payee}
@@ -111,6 +112,7 @@ def use_assets():
     assert assets.get_account("cash", "EUR", payee).available == "12.50"
     assert "12.50" in assets.get_statement("cash", "EUR", payee).to_json()
     assert assets.list_holds("cash", "EUR").holds
+    assert assets.list_allowances("cash", "EUR", account=payer).allowances[0].left == "5.00"
     assert assets.get_instruction("cash", "client", "invoice").amount == "12.50"
 
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quipu_crypto::id::Height;
 use quipu_ledger::asset::{
-    self, Account, AccountStatus, Amount, AssetAction, AssetDefinition, Balance, Instruction, InstructionId, OpenHold,
-    RecordKey,
+    self, Account, AccountStatus, Allowance, Amount, AssetAction, AssetDefinition, Balance, Instruction, InstructionId,
+    OpenHold, RecordKey,
 };
 use quipu_ledger::codec;
 use quipu_ledger::operation::{Namespace, Operation, Version};
@@ -274,6 +274,48 @@ impl Assets {
     /// Reads the sum of the refunds of a payment. `None` if it has none.
     pub async fn refunded(&self, payment: &InstructionId) -> Result<Option<Amount>, ReadError> {
         self.value(&RecordKey::Refunded(payment.clone()), None).await
+    }
+
+    /// Reads the allowance of `spender` on an account, now or after the block `at`. It may be used up or expired.
+    pub async fn allowance(
+        &self,
+        account: &Account,
+        asset: &Name,
+        spender: &Owner,
+        at: Option<Height>,
+    ) -> Result<Option<Allowance>, ReadError> {
+        let key = RecordKey::Allowance(account.clone(), asset.clone(), spender.clone());
+        self.value(&key, at).await
+    }
+
+    /// Lists the allowances on an account with their spenders, including those that are used up or expired.
+    pub async fn allowances(
+        &self,
+        account: &Account,
+        asset: &Name,
+        options: &ReadOptions<Vec<u8>>,
+    ) -> Result<Listing<(Owner, Allowance), Vec<u8>>, ReadError> {
+        let prefix = [RecordKey::ALLOWANCES, &codec::encode(&(account, asset))].concat();
+        self.list(&prefix, options, |key, value| match key {
+            RecordKey::Allowance(_, _, spender) => Some((spender, value)),
+            _ => None,
+        })
+        .await
+    }
+
+    /// The first of `candidates` that has an allowance on the account.
+    pub(crate) async fn first_spender(
+        &self,
+        account: &Account,
+        asset: &Name,
+        candidates: Vec<Owner>,
+    ) -> Result<Option<Owner>, ReadError> {
+        for spender in candidates {
+            if self.allowance(account, asset, &spender, None).await?.is_some() {
+                return Ok(Some(spender));
+            }
+        }
+        Ok(None)
     }
 
     /// Whether issuers may freeze accounts and order transfers in this namespace.

@@ -50,10 +50,12 @@ impl Reader {
     }
 }
 
-/// The balances whose locks stop an instruction of level 4. [`keys_to_lock`] omits them, since no intent can have one.
+/// The balances whose locks stop an instruction that no intent can have. [`keys_to_lock`] omits them.
 fn level_4_balances(found: FoundInstruction) -> Option<Vec<StateKey>> {
     let accounts = match found.instruction.action {
-        AssetAction::Order(payment) | AssetAction::Refund { payment, .. } => vec![payment.from, payment.to],
+        AssetAction::Order(payment) | AssetAction::Draw(payment) | AssetAction::Refund { payment, .. } => {
+            vec![payment.from, payment.to]
+        }
         AssetAction::TakeOver { from, to, .. } => vec![from, to],
         AssetAction::Close(account) => vec![account],
         _ => return None,

@@ -12,7 +12,7 @@ use quipu_ledger::sync::HeaderBatch;
 
 use crate::protocol::{
     Consistency, Entry, NodeMetrics, NodeStatus, RequestBody, ResponseBody, SyncRequest, SyncResponse,
-    TransactionStatus,
+    TransactionStatus, Unavailable,
 };
 use crate::{Client, ReadError};
 
@@ -203,6 +203,25 @@ impl Reader {
     /// Reads the last block that the responding node has executed.
     pub async fn last_block(&self) -> Result<RecordedBlock, ReadError> {
         self.block_response(None).await?.decode()
+    }
+
+    /// Finds the last executed block before `time`, or else block 0, by a binary search over the blocks. Fails with
+    /// [`Unavailable::NotKnownHere`] if the nodes have pruned it.
+    pub async fn height_before(&self, time: TimeMs) -> Result<Height, ReadError> {
+        let (mut low, mut high) = (Height::ZERO, self.height(Consistency::Linearizable).await?.next());
+        let mut found = Ok(low);
+        while low.next() < high {
+            let middle = Height(low.0.midpoint(high.0));
+            match self.block(middle).await {
+                Ok(block) if block.block().header().time < time => (low, found) = (middle, Ok(middle)),
+                Ok(_) => high = middle,
+                Err(pruned @ ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => {
+                    (low, found) = (middle, Err(pruned));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        found
     }
 
     /// Waits until the node has executed a block above `after`, and returns the height of its last block. The node

@@ -120,7 +120,7 @@ pub enum WriteError {
     #[error(transparent)]
     Request(#[from] ReadError),
     /// The transaction is in the chain and had no effect, because an application rule refused it.
-    #[error("transaction {id} had no effect: {rule}")]
+    #[error("{}", rule.error_text(format_args!("transaction {id} had no effect")))]
     RuleFailed {
         /// The id of the transaction.
         id: TransactionId,
@@ -238,6 +238,8 @@ impl Writer {
     /// and otherwise the signer, who can void only an expired hold. It is safe to repeat the call after any error: an
     /// id pays at most once. If the issuer has changed since `asset` was read, the call may take two transactions.
     ///
+    /// The spender of a draw is the signer, or its organisation if only that has an allowance on the account.
+    ///
     /// # Errors
     /// [`WriteError`].
     pub async fn instruct(&self, asset: &Asset, id: Name, action: AssetAction) -> Result<Applied, WriteError> {
@@ -318,7 +320,7 @@ impl Writer {
         })
     }
 
-    /// The owner of the id of a void or of an issuer's action. `None` if the signer's name is too long for one.
+    /// The owner of the id of a void, a draw or an issuer's action. `None` if the signer's name is too long for one.
     async fn choose_owner(
         &self,
         asset: &Asset,
@@ -335,8 +337,9 @@ impl Writer {
         };
         let member = Name::new(signer.name.as_str()).ok().map(Owner::Member);
         let organisation = Name::new(signer.organisation.as_str()).ok().map(Owner::Organisation);
+        let represented = Vec::from_iter(member.clone().into_iter().chain(organisation));
         // The choice below depends on the state, and a repeated call must find the id that the first one used.
-        for owner in member.clone().into_iter().chain(organisation) {
+        for owner in represented.clone() {
             let id = InstructionId { owner, id: id.clone() };
             if assets
                 .instruction(&id)
@@ -345,6 +348,10 @@ impl Writer {
             {
                 return Ok(Some(id.owner));
             }
+        }
+        if let AssetAction::Draw(payment) = &instruction.action {
+            let spender = assets.first_spender(&payment.from, asset.name(), represented).await?;
+            return Ok(spender.or(member));
         }
         let AssetAction::Void { from, to, .. } = &instruction.action else {
             return Ok(Some(issuer.clone()));

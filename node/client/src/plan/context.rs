@@ -12,8 +12,8 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Name, Owner};
 
-use super::PlanError;
 use super::owners::PastOwners;
+use super::{DraftAction, PlanError};
 use crate::client::{Assets, Client, ReadError, wall_time};
 
 /// Reads names as the membership defines them. Caches definitions, which never change, and issuers, which guards check.
@@ -132,10 +132,14 @@ impl AssetContext {
         self.later_issuers.insert((namespace.clone(), asset.clone()), issuer);
     }
 
-    /// Fails below protocol level 4, where the ledger would only call the instructions of that level malformed.
-    pub(super) async fn require_level_4(&self) -> Result<(), PlanError> {
-        let Some(client) = &self.client else { return Ok(()) };
+    /// Fails below the protocol level of `action`, where the ledger would only call it malformed.
+    pub(super) async fn require_level(&self, action: &DraftAction) -> Result<(), PlanError> {
+        let Some(client) = self.client.as_ref().filter(|_| action.needs_level_4()) else {
+            return Ok(());
+        };
+        let needs_level_6 = matches!(action, DraftAction::Allow(_) | DraftAction::Draw(..));
         match client.governance(self.timeout).await?.level {
+            level if needs_level_6 && level < Level::APPLICATIONS => Err(PlanError::LevelLacksAllowances(level)),
             level if level < Level::PAYMENTS => Err(PlanError::LevelTooLow(level)),
             _ => Ok(()),
         }

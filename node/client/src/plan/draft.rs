@@ -11,6 +11,7 @@ use quipu_ledger::operation::Namespace;
 use quipu_ledger::policy::{Detail, Name};
 
 use super::PlanError;
+use super::allowance::{DraftAllowance, read_spender};
 use super::context::AssetContext;
 use super::id_scope::{self, IdScope};
 use super::prepared::Prepared;
@@ -62,6 +63,10 @@ pub enum DraftAction {
     Nominate(Name, Option<String>),
     /// Makes an account the issuer. Without an account, it is for the nominee.
     TakeOver(Name, Option<String>),
+    /// Grants, replaces or revokes an allowance.
+    Allow(DraftAllowance),
+    /// Pays under the allowance of this spender. The default is the signer, or its organisation if only that has one.
+    Draw(DraftPayment, Option<String>),
 }
 
 impl DraftAction {
@@ -75,7 +80,16 @@ impl DraftAction {
                 | Self::Refund(_)
                 | Self::Nominate(..)
                 | Self::TakeOver(..)
+                | Self::Allow(_)
+                | Self::Draw(..)
         )
+    }
+
+    const fn has_relative_deadline(&self) -> bool {
+        match self {
+            Self::Allow(draft) => matches!(draft.grant, Some((_, Deadline::After(_)))),
+            _ => matches!(self, Self::Hold(_, Deadline::After(_))),
+        }
     }
 }
 
@@ -109,7 +123,7 @@ pub struct HoldReference {
     from: Option<String>,
 }
 
-/// Until when a hold can be posted.
+/// Until when a hold can be posted, or an allowance used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Deadline {
@@ -117,6 +131,15 @@ pub enum Deadline {
     After(Duration),
     /// At this time.
     At(TimeMs),
+}
+
+impl Deadline {
+    pub(super) async fn resolve(self, context: &AssetContext) -> TimeMs {
+        match self {
+            Self::After(duration) => context.time_after(duration).await,
+            Self::At(time) => time,
+        }
+    }
 }
 
 impl DraftPayment {
@@ -174,8 +197,14 @@ impl Draft {
     pub async fn prepare(&self, context: &mut AssetContext, earlier: &[&Prepared]) -> Result<Prepared, PlanError> {
         let earlier = Vec::from_iter(earlier.iter().copied().filter(|it| it.namespace == self.namespace));
         let (asset, action) = self.resolve(context, &earlier).await?;
-        let mut prepared = Prepared::new(context, &self.namespace, Instruction { asset, action }).await?;
-        prepared.has_relative_deadline = matches!(self.action, DraftAction::Hold(_, Deadline::After(_)));
+        let instruction = Instruction { asset, action };
+        let mut prepared = if let DraftAction::Draw(_, Some(spender)) = &self.action {
+            let spender = read_spender(spender, context)?;
+            Prepared::for_owner(context, &self.namespace, instruction, spender).await?
+        } else {
+            Prepared::new(context, &self.namespace, instruction).await?
+        };
+        prepared.has_relative_deadline = self.action.has_relative_deadline();
         if let Some(id) = &self.id {
             (prepared.id.id, prepared.has_random_id) = (self.id_scope.apply(id, &prepared.instruction)?, false);
             self.follow_earlier_attempt(context, &mut prepared).await?;
@@ -252,10 +281,7 @@ impl Draft {
             }
             DraftAction::Hold(draft, deadline) => {
                 let payment = self.payment(context, draft).await?;
-                let deadline = match *deadline {
-                    Deadline::After(duration) => context.time_after(duration).await,
-                    Deadline::At(time) => time,
-                };
+                let deadline = deadline.resolve(context).await;
                 (&draft.asset, AssetAction::Hold { payment, deadline })
             }
             DraftAction::Post(reference, amount) => {
@@ -282,6 +308,8 @@ impl Draft {
                 let account = account.as_deref().map(|text| context.account(Some(text)));
                 (asset, AssetAction::Nominate(account.transpose()?))
             }
+            DraftAction::Allow(draft) => (&draft.asset, draft.resolve(context, namespace).await?),
+            DraftAction::Draw(draft, _) => (&draft.asset, AssetAction::Draw(self.payment(context, draft).await?)),
             DraftAction::TakeOver(asset, account) => (asset, self.take_over(context, asset, account.as_deref()).await?),
         };
         Ok((asset.clone(), action))

@@ -39,6 +39,9 @@ pub enum PlanError {
     /// No random id could be generated.
     #[error(transparent)]
     Random(#[from] RandomError),
+    /// Like [`Self::LevelTooLow`], for a grant, a revocation or a draw.
+    #[error("allowances need protocol level 6, and the chain has level {0}")]
+    LevelLacksAllowances(Level),
 }
 
 impl PlanError {
@@ -57,7 +60,8 @@ impl PlanError {
             Self::Invalid(_, hint) | Self::Refused(_, _, hint) => hint.clone(),
             Self::SeveralHolds(..) => format!("name the payer's account with {}", spell("from")),
             Self::SeveralPayments(..) => format!(
-                "choose one with {}: the id of a transfer is its payer's, and that of a post its payee's",
+                "choose one with {}: the id of a transfer is its payer's, that of a post its payee's, and that of a \
+                 draw its spender's",
                 spell("owner")
             ),
             _ => String::new(),

@@ -113,8 +113,51 @@ impl<'p> Refusal<'p> {
                     hint,
                 )
             }
+            (Detail::AllowancesOff, _) => (
+                format!("namespace '{namespace}' has no rule on `allow`, so it has no allowances"),
+                String::new(),
+            ),
+            (Detail::NoAllowance | Detail::ExceedsAllowance | Detail::DeadlinePassed | Detail::UnknownOwner, _) => {
+                self.allowance_cause(context).await?
+            }
             _ => (self.level_4_cause(context).await?, String::new()),
         })
+    }
+
+    async fn allowance_cause(&self, context: &mut AssetContext) -> Option<Explanation> {
+        let (refused, asset) = (self.refused, &self.refused.instruction.asset);
+        let Payment { from, amount, .. } = match &refused.instruction.action {
+            AssetAction::Draw(payment) => payment,
+            AssetAction::Allow { grant: Some(grant), .. } if self.detail == Detail::DeadlinePassed => {
+                let cause = format!("the deadline {} has passed", write_time(grant.deadline));
+                return Some((cause, "give a later deadline".to_owned()));
+            }
+            _ => return None,
+        };
+        let (spender, owner) = (context.show_owner(&refused.id.owner), context.show_owner(&from.owner));
+        let account = format!("the {asset} account of {}", context.show(from));
+        let hint = format!("{owner} can grant a new allowance with `quipu asset allow`");
+        let assets = context.assets(&refused.namespace).await.ok()?;
+        let record = assets.allowance(from, asset, &refused.id.owner, Some(self.height));
+        let cause = match self.detail {
+            Detail::UnknownOwner => {
+                let cause = format!("{owner} is not in the network, so no allowance holds on {account}");
+                return Some((cause, "see `quipu member list`".to_owned()));
+            }
+            Detail::NoAllowance => format!("{spender} has no allowance on {account}"),
+            Detail::DeadlinePassed => {
+                let deadline = write_time(record.await.ok()??.deadline);
+                format!("the allowance of {spender} on {account} expired at {deadline}")
+            }
+            _ => {
+                // After other instructions in the same transaction or block, the record may not explain the refusal.
+                let left = i128::try_from(record.await.ok()??.left).ok();
+                let left = left.filter(|left| *left < amount.units())?;
+                let [left, needed] = [left, amount.units()].map(|units| refused.money(units));
+                format!("{spender} may still draw {left} from {account}, and the payment needs {needed}")
+            }
+        };
+        Some((cause, hint))
     }
 
     async fn level_4_cause(&self, context: &mut AssetContext) -> Option<String> {
@@ -167,6 +210,7 @@ impl<'p> Refusal<'p> {
             AssetAction::Open(account)
             | AssetAction::Freeze(account, _)
             | AssetAction::Close(account)
+            | AssetAction::Allow { account, .. }
             | AssetAction::Nominate(Some(account)) => vec![account],
             AssetAction::Order(payment) => vec![&payment.to],
             AssetAction::TakeOver { from, to, .. } => vec![from, to],
@@ -204,6 +248,12 @@ impl<'p> Refusal<'p> {
             AssetAction::Void { hold, to, .. } => {
                 let deadline = write_time(self.hold(context).await?.deadline);
                 (to, format!("void the hold {hold} before {deadline}"))
+            }
+            AssetAction::Allow { account, .. } => (account, format!("change allowances on {}", context.show(account))),
+            AssetAction::Draw(_) => {
+                let spender = context.show_owner(&self.refused.id.owner);
+                let hint = format!("sign with a key of {spender} (--key or QUIPU_KEY)");
+                return Some((format!("only {spender} can use its allowance"), hint));
             }
             AssetAction::Freeze(..) => (issuer, format!("freeze or unfreeze accounts in {asset}")),
             AssetAction::Order(_) => (issuer, format!("force a transfer of {asset}")),

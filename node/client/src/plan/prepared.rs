@@ -39,6 +39,19 @@ async fn acting_owner(
     if let Some(owner) = instruction.acting_owner() {
         return Ok(owner.clone());
     }
+    if let AssetAction::Draw(Payment { from, .. }) = &instruction.action {
+        if context.is_offline() {
+            let text = "--offline knows only the members of the genesis, so this draw has no default spender";
+            return context
+                .signer()
+                .map_err(|_| PlanError::invalid(text, "name the spender"));
+        }
+        let assets = context.assets(namespace).await?;
+        let spender = assets
+            .first_spender(from, &instruction.asset, context.represented())
+            .await?;
+        return spender.map_or_else(|| context.signer(), Ok);
+    }
     let issuer = context.issuer(namespace, &instruction.asset).await?.owner;
     let AssetAction::Void { from, to, .. } = &instruction.action else {
         return Ok(issuer);
@@ -64,6 +77,15 @@ impl Prepared {
         instruction: Instruction,
     ) -> Result<Self, PlanError> {
         let owner = acting_owner(context, namespace, &instruction).await?;
+        Self::for_owner(context, namespace, instruction, owner).await
+    }
+
+    pub(super) async fn for_owner(
+        context: &mut AssetContext,
+        namespace: &Namespace,
+        instruction: Instruction,
+        owner: Owner,
+    ) -> Result<Self, PlanError> {
         let id = Name::new(hex::encode(random::bytes::<12>()?))?;
         Ok(Self {
             namespace: namespace.clone(),
@@ -116,6 +138,7 @@ impl Prepared {
             AssetAction::Transfer(payment)
             | AssetAction::Hold { payment, .. }
             | AssetAction::Post { payment, .. }
+            | AssetAction::Draw(payment)
             | AssetAction::Order(payment)
             | AssetAction::Refund { payment, .. } => Some(payment),
             _ => None,
@@ -127,6 +150,13 @@ impl Prepared {
         match &stored.action {
             AssetAction::Hold { payment, .. } if self.has_relative_deadline => {
                 stored.asset == self.instruction.asset && self.payment() == Some(payment)
+            }
+            AssetAction::Allow { grant: Some(made), .. } if self.has_relative_deadline => {
+                let mut wanted = self.instruction.clone();
+                if let AssetAction::Allow { grant: Some(grant), .. } = &mut wanted.action {
+                    grant.deadline = made.deadline;
+                }
+                *stored == wanted
             }
             // The user does not choose the amounts of a take-over.
             AssetAction::TakeOver { to: made, .. } => {

@@ -144,8 +144,8 @@ impl DraftRefund {
         let (payer, payee) = (account(self.to.as_deref())?, account(self.from.as_deref())?);
         let owners: BTreeSet<Owner> = match (self.stated_owner(context)?, &payer, known_owner) {
             (Some(owner), ..) | (None, None, Some(owner)) => [owner].into(),
-            // The id of a post belongs to its payee.
-            (None, Some(payer), _) => context.represented().into_iter().chain([payer.owner.clone()]).collect(),
+            // The payer may have left the network. The id of a post belongs to its payee, and that of a draw to anyone.
+            (None, Some(payer), _) => owners_in(&context.membership).chain([payer.owner.clone()]).collect(),
             (None, None, None) => owners_in(&context.membership).collect(),
         };
         let read = async |owner| {
@@ -176,7 +176,7 @@ impl DraftRefund {
                 Detail::UnknownPayment,
                 format!("there is no such transfer or post {name}"),
                 "use the id that `quipu asset statement` shows, which for a hold is that of its post; if the payer has \
-                 left the network, name its account with --to",
+                 left the network, name its account with --to, and if the spender of a draw has, name it with --owner",
             )
         })
     }
@@ -184,7 +184,9 @@ impl DraftRefund {
 
 fn refundable(id: InstructionId, Instruction { asset, action }: Instruction) -> Option<Refundable> {
     match action {
-        AssetAction::Transfer(payment) | AssetAction::Post { payment, .. } => Some(Refundable { id, asset, payment }),
+        AssetAction::Transfer(payment) | AssetAction::Draw(payment) | AssetAction::Post { payment, .. } => {
+            Some(Refundable { id, asset, payment })
+        }
         _ => None,
     }
 }

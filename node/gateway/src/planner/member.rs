@@ -186,7 +186,9 @@ fn convert(error: &plan::PlanError, message: String) -> PlanError {
         plan::PlanError::Random(_) => PlanError::Unavailable(message),
         plan::PlanError::Refused(detail, ..) => PlanError::Refused(detail.code(), message),
         plan::PlanError::WrongPolicy(_) => PlanError::Refused("wrong_policy", message),
-        plan::PlanError::LevelTooLow(_) => PlanError::Refused("level_too_low", message),
+        plan::PlanError::LevelTooLow(_) | plan::PlanError::LevelLacksAllowances(_) => {
+            PlanError::Refused("level_too_low", message)
+        }
         _ => invalid(message, &error.hint(|field| format!("`{field}`"))),
     }
 }

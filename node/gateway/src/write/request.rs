@@ -46,7 +46,7 @@ pub(super) struct ApplyRequest {
 struct RequestedOperation {
     #[schema(
         pattern = "^(put|delete|require|hand-over|define|open|issue|transfer|hold|post|void|refund|freeze|unfreeze|\
-                        force-transfer|close|set-issuer|accept-issuer)$"
+                        force-transfer|close|set-issuer|accept-issuer|allow|revoke|draw)$"
     )]
     op: String,
     namespace: Option<String>,
@@ -74,7 +74,7 @@ struct RequestedOperation {
     decimals: Option<u8>,
     cap: Option<String>,
     issuer: Option<String>,
-    /// When a `hold` expires: a duration such as `10min`, or a time such as `2030-01-31T17:00:00Z`.
+    /// When a `hold` or an `allow` expires: a duration such as `10min`, or a time such as `2030-01-31T17:00:00Z`.
     deadline: Option<String>,
     /// The id of the hold that a `post` or a `void` closes.
     hold: Option<String>,
@@ -82,6 +82,8 @@ struct RequestedOperation {
     original: Option<String>,
     /// The owner of the id `original`.
     owner: Option<String>,
+    /// The member or the organisation whose allowance an `allow`, a `revoke` or a `draw` means.
+    spender: Option<String>,
     /// Whether the account of a `freeze` can still receive.
     debits_only: Option<bool>,
     /// Whether a `set-issuer` withdraws the nomination.

@@ -27,10 +27,10 @@ pub(super) struct InstructionContent {
     owner: String,
     id: String,
     /// `define`, `open`, `transfer`, `hold`, `post`, `void`, `freeze`, `unfreeze`, `order`, `close`, `refund`,
-    /// `nominate` or `takeover`. An issue is a transfer from the issuer.
+    /// `nominate`, `takeover`, `allow` or `revoke`. An issue is a transfer from the issuer, and a draw one with a `spender`.
     kind: &'static str,
     asset: String,
-    /// The account that is created, frozen, unfrozen, closed or nominated.
+    /// The account that is created, frozen, unfrozen, closed or nominated, or whose allowance changes.
     account: Option<String>,
     /// The payer's account. In a `takeover` it is the new issuer, who pays the amount issued to the old one.
     from: Option<String>,
@@ -41,7 +41,7 @@ pub(super) struct InstructionContent {
     /// The amount in the asset's smallest unit.
     #[schema(pattern = "^[0-9]+$")]
     units: Option<String>,
-    /// The deadline of a `hold`, in milliseconds since the Unix epoch.
+    /// The deadline of a `hold` or an `allow`, in milliseconds since the Unix epoch.
     deadline: Option<Number>,
     /// The id of the hold that a `post` or a `void` ends.
     hold: Option<String>,
@@ -62,6 +62,9 @@ pub(super) struct InstructionContent {
     /// The owner of that id.
     #[serde(skip_serializing_if = "Option::is_none")]
     original_owner: Option<String>,
+    /// The spender of an `allow` or a `revoke`, or of a `transfer` that is drawn under an allowance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    spender: Option<String>,
 }
 
 /// The `instructions` of a transaction, in the form of the HTTP API: an array, which is empty if there are none.
@@ -98,10 +101,12 @@ impl<'a> NamedAccounts<'a> {
             AssetAction::Open(account)
             | AssetAction::Freeze(account, _)
             | AssetAction::Close(account)
+            | AssetAction::Allow { account, .. }
             | AssetAction::Nominate(Some(account)) => named.subject = Some(account),
             AssetAction::Transfer(payment)
             | AssetAction::Hold { payment, .. }
             | AssetAction::Post { payment, .. }
+            | AssetAction::Draw(payment)
             | AssetAction::Order(payment)
             | AssetAction::Refund { payment, .. } => {
                 (named.from, named.to) = (Some(&payment.from), Some(&payment.to));
@@ -133,7 +138,7 @@ impl InstructionContent {
                 ("define", None, None)
             }
             AssetAction::Open(_) => ("open", None, None),
-            AssetAction::Transfer(payment) => ("transfer", Some(payment.amount), None),
+            AssetAction::Transfer(payment) | AssetAction::Draw(payment) => ("transfer", Some(payment.amount), None),
             AssetAction::Hold {
                 payment,
                 deadline: time,
@@ -158,6 +163,11 @@ impl InstructionContent {
             }
             AssetAction::Nominate(_) => ("nominate", None, None),
             AssetAction::TakeOver { issued, .. } => ("takeover", *issued, None),
+            AssetAction::Allow { grant: Some(grant), .. } => {
+                deadline = Some(grant.deadline.into());
+                ("allow", Some(grant.limit), None)
+            }
+            AssetAction::Allow { .. } => ("revoke", None, None),
             _ => ("unknown", None, None),
         };
         let definition = match action {
@@ -191,7 +201,16 @@ impl InstructionContent {
             status: status.map(AccountStatus::name),
             original: refunded.map(|original| original.id.as_str().to_owned()),
             original_owner: refunded.map(|original| owner_text(&original.owner, membership)),
+            spender: spender(&found).map(|spender| owner_text(spender, membership)),
         }
+    }
+}
+
+const fn spender(found: &FoundInstruction) -> Option<&Owner> {
+    match &found.instruction.action {
+        AssetAction::Allow { spender, .. } => Some(spender),
+        AssetAction::Draw(_) => Some(&found.id.owner),
+        _ => None,
     }
 }
 

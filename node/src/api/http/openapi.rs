@@ -12,8 +12,8 @@ use utoipa::openapi::{ContentBuilder, OpenApi as Document, Ref, RefOr, ResponseB
 use utoipa::{Modify, OpenApi};
 
 use super::routes::{
-    accounts, assets, blocks, events, governance, history, instructions, intents, links, login, network, owners,
-    rule_trial, rules, search, shards, state, statement, transactions,
+    accounts, allowances, assets, blocks, events, governance, history, instructions, intents, links, login, network,
+    owners, rule_trial, rules, search, shards, state, statement, transactions,
 };
 use crate::server::problem::Problem;
 
@@ -54,6 +54,7 @@ const AUTH_ERRORS: [(&str, &str); 1] = [("401", "The token is missing or unknown
         blocks::list, blocks::get,
         state::list, state::get, history::history, state::proof, owners::get,
         assets::find, assets::list, assets::get, accounts::list, accounts::get, statement::get, accounts::holds,
+        allowances::list,
         instructions::get,
         rules::get, rule_trial::post,
         links::list, intents::list, intents::get, shards::get, shards::keys,

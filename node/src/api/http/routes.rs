@@ -1,6 +1,7 @@
 //! The handlers of the HTTP API, one module for each group of routes.
 
 pub(super) mod accounts;
+pub(super) mod allowances;
 pub(super) mod assets;
 pub(super) mod blocks;
 pub(super) mod events;

@@ -5,6 +5,7 @@
 
 pub use super::asset_records::AccountView;
 pub use super::block_cache::{BlockSummary, TransactionResult};
+pub use super::routes::allowances::AllowanceView;
 pub use super::routes::history::{OriginView, VersionView};
 pub use super::routes::network::{MemberView, StatusView};
 pub use super::routes::state::EntryView;

@@ -13,6 +13,7 @@ mod list;
 pub(crate) mod plan;
 mod reader;
 pub(super) mod repeat;
+mod review;
 mod statement;
 
 use clap::Subcommand;
@@ -26,14 +27,15 @@ use crate::output::Output;
 pub(crate) enum AssetCommand {
     #[command(flatten)]
     Instruction(instruct::InstructionCommand),
-    /// Show the available and held amounts of an account, and its status.
+    /// Show the available and held amounts of an account, its status and its allowances.
     ///
     /// With --proof, the balance, the asset's definition and the namespace's policy are verified against the voters'
     /// signatures. Exits with code 4 if the asset or the account does not exist.
     Balance(balance::ShowBalance),
     /// List the postings of an account, oldest first, with the running balance and the memos.
     ///
-    /// Amounts that the account paid are negative. The balance is the available and held amounts together. Exits with
+    /// Amounts that the account paid are negative. The balance is the available and held amounts together. The
+    /// opening and closing balances are those at --since and --until, also if nothing was posted between them. Exits with
     /// code 4 if the asset or the account does not exist.
     Statement(statement::Statement),
     /// List the assets of a namespace, their accounts, or the open holds.

@@ -1,5 +1,6 @@
 //! What needs no level 4: references, statement filters, ids for each account, dry runs and expired holds.
 
+use quipu_crypto::id::TimeMs;
 use serde_json::{Value, json};
 
 use super::Bank;
@@ -16,6 +17,7 @@ fn column(objects: &Value, field: &str) -> String {
 fn imported_payments_have_references_ids_for_each_payer_and_a_true_forecast() {
     let bank = Bank::open();
     check_statements(&bank);
+    check_period_balances(&bank);
     check_id_scopes(&bank);
     check_equal_payments(&bank);
     check_forecast(&bank);
@@ -74,6 +76,38 @@ fn check_statements(bank: &Bank) {
         "asset statement bob EUR! --since 2030-01-31 --until 2030-01-31",
         "exclusive",
     );
+}
+
+/// Bob has received 1 EUR three times.
+fn check_period_balances(bank: &Bank) {
+    let (all, gateway) = (bank.ok("asset statement bob EUR!"), bank.gateway());
+    let [first, second, third] = [0, 1, 2].map(|index| number(&all["postings"][index]["time"]));
+    let time = |ms| quipu_genesis::text::write_time(TimeMs(ms));
+    let totals = |statement: &Value| ["opening_balance", "closing_balance"].map(|it| text(&statement[it]));
+    assert_eq!(totals(&all), ["0.00", "3.00"]);
+    for (since, until, expected) in [
+        (1, 2, ["0.00", "0.00"]),
+        (first, third, ["0.00", "2.00"]),
+        (first + 1, second, ["1.00", "1.00"]),
+        (third + 1, third + 2, ["3.00", "3.00"]),
+    ] {
+        let line = format!(
+            "asset statement bob EUR! --since {} --until {}",
+            time(since),
+            time(until)
+        );
+        assert_eq!(totals(&bank.ok(&format!("{line} --reverse --limit 1"))), expected);
+        let path = format!("/v1/assets/cash/EUR/accounts/bob/statement?since={since}&until={until}&limit=1");
+        assert_eq!(totals(&gateway.get(&path).expect(200)), expected);
+    }
+    let csv = bank.text("asset statement bob EUR! --since 2999-01-01 --csv --balances");
+    let rows = "original\n2999-01-01T00:00:00.000Z,opening,,,,EUR,3.00,,,,,,,\n,closing,,,,EUR,3.00,,,,,,,\n";
+    assert!(csv.ends_with(rows), "{csv}");
+    for (ms, expected) in [(second, "1.00 + 0.00"), (second + 1, "2.00 + 0.00")] {
+        assert_eq!(bank.balance(&format!("bob --at-time {}", time(ms))), expected);
+    }
+    bank.fails(4, "asset balance bob EUR! --at-time 2001-01-01", "at height 0");
+    assert!(bank.ok("asset balance bob EUR! --at-time 2999-01-01")["warnings"].is_array());
 }
 
 fn check_id_scopes(bank: &Bank) {

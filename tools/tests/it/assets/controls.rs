@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::Bank;
 use crate::run::Rows as _;
-use crate::run::text;
+use crate::run::{assert_has, text};
 
 #[test]
 fn the_issuer_freezes_an_account_and_pays_from_it() {
@@ -12,6 +12,21 @@ fn the_issuer_freezes_an_account_and_pays_from_it() {
     bank.ok("namespace allow-controls cash");
     check_freezes(&bank);
     check_that_a_transfer_is_no_earlier_issue(&bank);
+    check_closing_with_an_incoming_hold(&bank);
+}
+
+fn check_closing_with_an_incoming_hold(bank: &Bank) {
+    bank.ok("asset open EUR!");
+    for payee in ["client", "bob"] {
+        bank.ok(&format!(
+            "asset hold 2 --to {payee} --id for-{payee} --deadline 9d EUR! --key alice.key"
+        ));
+    }
+    assert_has(
+        &text(&bank.ok("asset close EUR!")["warnings"][0]),
+        "posted: for-client (2.00 EUR from alice);",
+    );
+    bank.ok("asset void for-client EUR!");
 }
 
 fn check_that_a_transfer_is_no_earlier_issue(bank: &Bank) {
@@ -66,7 +81,9 @@ fn check_freezes(bank: &Bank) {
         "unknown_account",
         "bob/x has no",
     );
-    bank.ok("asset freeze alice EUR! --key mint.key");
+    let freeze = "asset freeze alice --id sanctions EUR! --key mint.key";
+    assert_eq!(bank.first_operation(&bank.ok(freeze))["kind"], "require");
+    assert_eq!(bank.ok(freeze)["already"], true);
     assert_eq!(bank.ok("asset balance alice EUR!")["status"], "frozen");
     let issue = "asset issue 10 --to alice EUR! --key mint.key";
     bank.refuses(issue, "account_frozen", "of alice is frozen");
@@ -74,9 +91,18 @@ fn check_freezes(bank: &Bank) {
     bank.ok("asset void shield EUR! --key mint.key");
     bank.ok(&order);
     let statement = bank.text("asset statement alice EUR!");
-    assert!(statement.ends_with("(ordered by the issuer)  case-41\n"), "{statement}");
+    assert!(
+        statement
+            .lines()
+            .nth_back(1)
+            .unwrap()
+            .ends_with("(ordered by the issuer)  case-41"),
+        "{statement}"
+    );
 
-    bank.ok("asset freeze alice --debits-only EUR! --key mint.key");
+    let weaken = "asset freeze alice --debits-only EUR! --key mint.key";
+    bank.fails(6, weaken, "weakens_freeze");
+    assert_has(&bank.text(&format!("{weaken} --replace")), "debits_frozen (was frozen)");
     bank.ok(issue);
     let listed = bank.ok("asset list --accounts --owner alice EUR!");
     assert_eq!(listed["accounts"][0]["status"], "debits_frozen");
@@ -85,7 +111,11 @@ fn check_freezes(bank: &Bank) {
         "account_frozen",
         "frozen for debits",
     );
-    bank.ok("asset unfreeze alice EUR! --key mint.key");
+    assert_eq!(
+        bank.ok("asset unfreeze alice EUR! --key mint.key")["previous_status"],
+        "debits_frozen"
+    );
+    bank.fails(6, freeze, "has since been undone: the status is now active");
     assert_eq!(bank.ok(&order)["already"], true);
     assert_eq!(bank.balance("alice"), "100.00 + 0.00");
 }

@@ -77,6 +77,11 @@ mod full_tier {
             "namespace add deeds --policy owned --writers everyone",
             "private init --namespace deals --identity our.age",
         ]);
+        network.write(
+            "allow.toml",
+            r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#,
+        );
+        network.ok("rules set allow.toml --namespace cash");
         fs::create_dir(network.path("vault")).unwrap();
         let gateway = Gateway::start(
             network.dir(),

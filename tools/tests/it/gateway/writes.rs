@@ -84,6 +84,11 @@ fn every_instruction_works_and_an_id_pays_once() {
     gateway.post("/v1/payments", &payment).refused(422, "wrong_policy");
     network.ok("namespace add cash --policy assets --controls --writers everyone");
     gateway.post("/v1/payments", &payment).refused(422, "unknown_asset");
+    network.write(
+        "allow.toml",
+        r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#,
+    );
+    network.ok("rules set allow.toml --namespace cash");
     let force = json!({"op": "force-transfer", "asset": "EUR", "from": "client/b", "to": "client", "amount": 1});
     for (id, mut operation) in (0..).zip([
         json!({"op": "define", "decimals": 2, "issuer": "client/mint"}),
@@ -100,6 +105,9 @@ fn every_instruction_works_and_an_id_pays_once() {
         json!({"op": "freeze", "account": "client/b"}),
         force.clone(),
         json!({"op": "unfreeze", "account": "client/b"}),
+        json!({"op": "allow", "spender": "development", "amount": 5, "deadline": "1h"}),
+        json!({"op": "draw", "from": "client", "to": "client/b", "amount": 4}),
+        json!({"op": "revoke", "spender": "development"}),
         json!({"op": "set-issuer", "account": "client/next"}),
         json!({"op": "accept-issuer"}),
         json!({"op": "close", "account": "client/mint"}),
@@ -123,7 +131,7 @@ fn every_instruction_works_and_an_id_pays_once() {
     }
     assert_eq!(
         network.ok("asset balance client/b --asset EUR --namespace cash")["available"],
-        "37.50"
+        "41.50"
     );
 }
 
@@ -206,6 +214,13 @@ fn the_reads_of_a_new_rule_are_declared_and_its_refusal_is_named() {
     assert_eq!(
         [&refused["code"], &refused["rule"]["message"]],
         ["rule_failed", "too much"]
+    );
+    assert!(
+        refused["detail"]
+            .as_str()
+            .unwrap()
+            .starts_with("too much (rule 'limit'"),
+        "{refused}"
     );
 }
 

@@ -1,6 +1,6 @@
 //! Reads of an account's statement.
 
-use quipu_crypto::id::Height;
+use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::asset::{Account, Posting, StatementFilter, StatementLine};
 use quipu_ledger::operation::Version;
 use quipu_ledger::policy::Name;
@@ -57,6 +57,40 @@ impl Assets {
             consistency: options.consistency,
         };
         self.read_pages(options, filter.reverse, request).await
+    }
+
+    /// Reads the sum of an account's available and held amounts just before `time`, in the chain up to the block `at`.
+    /// It is zero before the account was opened. This works back from the next posting, so it needs no earlier block.
+    ///
+    /// # Errors
+    /// With a `time`, like [`Self::statement_lines`].
+    pub async fn total_before(
+        &self,
+        account: &Account,
+        asset: &Name,
+        time: Option<TimeMs>,
+        at: Height,
+    ) -> Result<i128, ReadError> {
+        if time.is_some() {
+            let filter = StatementFilter {
+                since: time,
+                ..StatementFilter::default()
+            };
+            let options = ReadOptions {
+                at: Some(at),
+                limit: 1,
+                ..ReadOptions::default()
+            };
+            let later = self.statement_lines(account, asset, filter, &options).await?;
+            if let Some(StatementLine { posting, .. }) = later.as_ref().and_then(|later| later.items.first()) {
+                return Ok(posting
+                    .available
+                    .saturating_add(posting.held)
+                    .saturating_sub(posting.amount));
+            }
+        }
+        let found = self.balance(account, asset, Some(at)).await?;
+        Ok(found.map_or(0, |found| found.value.available.saturating_add(found.value.held)))
     }
 
     /// `request` makes the request for a page from its `after`, `at` and `limit`.

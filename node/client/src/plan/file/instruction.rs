@@ -9,10 +9,12 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Error, Visitor};
 
 use crate::plan::text::{read_deadline, read_decimals, read_name};
-use crate::plan::{Draft, DraftAction, DraftDefinition, DraftPayment, DraftRefund, HoldReference, IdScope};
+use crate::plan::{
+    Draft, DraftAction, DraftAllowance, DraftDefinition, DraftPayment, DraftRefund, HoldReference, IdScope,
+};
 
 /// The values of `op` that are instructions.
-pub(super) const INSTRUCTIONS: [&str; 14] = [
+pub(super) const INSTRUCTIONS: [&str; 17] = [
     "define",
     "open",
     "issue",
@@ -27,6 +29,9 @@ pub(super) const INSTRUCTIONS: [&str; 14] = [
     "close",
     "set-issuer",
     "accept-issuer",
+    "allow",
+    "revoke",
+    "draw",
 ];
 
 /// The fields of one object that only instructions and hand-overs have. Reading a field removes it, so those that remain
@@ -85,6 +90,8 @@ impl NamedFields<'_> {
             "set-issuer" if self.flag("withdraw") => DraftAction::Nominate(self.asset()?, None),
             "set-issuer" => DraftAction::Nominate(self.asset()?, Some(self.required("account")?)),
             "accept-issuer" => DraftAction::TakeOver(self.asset()?, self.optional("account")),
+            "allow" | "revoke" => DraftAction::Allow(self.allowance()?),
+            "draw" => DraftAction::Draw(self.payment()?, self.optional("spender")),
             _ => DraftAction::Void(self.hold()?),
         };
         let id = self.name("id")?;
@@ -118,12 +125,21 @@ impl NamedFields<'_> {
         Ok(DraftAction::Freeze(self.asset()?, self.required("account")?, scope))
     }
 
+    fn allowance(&mut self) -> Result<DraftAllowance, String> {
+        let (asset, spender) = (self.asset()?, self.required("spender")?);
+        let grant = match self.op {
+            "allow" => Some((self.required("amount")?, read_deadline(&self.required("deadline")?)?)),
+            _ => None,
+        };
+        Ok(DraftAllowance::new(asset, self.optional("account"), spender, grant))
+    }
+
     fn payment(&mut self) -> Result<DraftPayment, String> {
         Ok(DraftPayment {
             asset: self.asset()?,
             from: match self.op {
                 "issue" => None,
-                "force-transfer" => Some(self.required("from")?),
+                "force-transfer" | "draw" => Some(self.required("from")?),
                 _ => self.optional("from"),
             },
             to: self.required("to")?,

@@ -1,12 +1,14 @@
 //! The route that lists the postings of an account, with its running balance.
 
-use quipu_crypto::id::TimeMs;
-use quipu_ledger::asset::{Decimals, Posting, StatementFilter, StatementLine};
+use quipu_crypto::id::{Height, TimeMs};
+use quipu_ledger::asset::{self, Account, Balance, Decimals, Posting, StatementFilter, StatementLine};
 use quipu_ledger::membership::Membership;
+use quipu_ledger::policy::Name;
+use quipu_ledger::store::{ReadView, StoreError};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::http::asset_records::AssetNamespace;
+use crate::api::http::asset_records::{AssetNamespace, account_key};
 use crate::api::http::cursor::PageCursor;
 use crate::api::http::params::Params;
 use crate::api::http::{Api, ApiResult, names, spec};
@@ -59,6 +61,10 @@ pub(in crate::api::http) struct PostingPage {
     next: Option<String>,
     /// The statement covers the blocks up to this height.
     height: Number,
+    /// The account's `balance` just before `since`, or zero without it. Null if this node lacks that history.
+    opening_balance: Option<Decimal>,
+    /// Its `balance` just before `until`, or else at `height`. Null if this node lacks that history.
+    closing_balance: Option<Decimal>,
 }
 
 /// Get the statement of an account
@@ -110,11 +116,57 @@ pub(in crate::api::http) async fn get(api: Api, memory: MemoryReservation, mut p
         })?
         .ok_or_else(|| Problem::new(NOT_FOUND, format!("the account '{account}' is not open in '{asset}'")))?;
     let view = |line| PostingView::of_line(line, definition.decimals, &namespace.membership);
+    let total = |time| {
+        records.read(
+            |view| match total_before(view, &namespace, (&account, &asset), time, height) {
+                Err(error) if matches!(error, StoreError::NotHere { .. }) || error.is_archive_failure() => Ok(None),
+                total => total,
+            },
+        )
+    };
+    let opening = filter.since.map_or(Ok(Some(0)), |since| total(Some(since)))?;
+    let decimal = |units| Decimal::new(definition.decimals, units);
     memory.json(&PostingPage {
         postings: page.items.iter().map(view).collect(),
         next: page.next.map(|next| cursor.next(next, height)),
         height: height.into(),
+        opening_balance: opening.map(decimal),
+        closing_balance: total(filter.until)?.map(decimal),
     })
+}
+
+/// Like [`quipu_client::Assets::total_before`], from the local store.
+fn total_before(
+    view: &ReadView<'_>,
+    namespace: &AssetNamespace,
+    (account, asset): (&Account, &Name),
+    time: Option<TimeMs>,
+    at: Height,
+) -> Result<Option<i128>, StoreError> {
+    let filter = StatementFilter {
+        since: time,
+        ..StatementFilter::default()
+    };
+    let (mut after, mut has_more) = (None, time.is_some());
+    while has_more
+        && let Some(page) = view.statement_lines(&namespace.name, (account, asset), filter, (after, at), 1)?
+    {
+        if let Some(StatementLine { posting, .. }) = page.items.first() {
+            return Ok(posting
+                .available
+                .saturating_add(posting.held)
+                .checked_sub(posting.amount));
+        }
+        (after, has_more) = (page.next, page.next.is_some());
+    }
+    let key = account_key(account, asset);
+    let record = match view.get(&namespace.balances, &key)? {
+        Some(record) if record.version.height > at => view.get_at(&namespace.balances, &key, at)?,
+        unchanged => unchanged,
+    };
+    let Some(record) = record else { return Ok(Some(0)) };
+    let balance = asset::decode::<Balance>(&record.value).ok();
+    Ok(balance.map(|balance| balance.available.saturating_add(balance.held)))
 }
 
 impl PostingView {

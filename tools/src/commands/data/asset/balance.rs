@@ -3,19 +3,25 @@
 use clap::Args;
 use quipu_client::plan::AssetContext;
 use quipu_client::plan::text::read_name;
-use quipu_client::protocol::Consistency;
-use quipu_ledger::asset::{AccountStatus, RecordKey};
+use quipu_client::protocol::{Consistency, Unavailable};
+use quipu_client::{ReadError, ReadOptions};
+use quipu_crypto::id::{Height, TimeMs};
+use quipu_ledger::asset::{Account, AccountStatus, Allowance, Decimals, RecordKey};
 use quipu_ledger::codec;
-use quipu_ledger::policy::{Name, Policy};
+use quipu_ledger::governance::Level;
+use quipu_ledger::membership::Membership;
+use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::state::StateKey;
-use quipu_node::api::http::view::AccountView;
+use quipu_node::api::http::view::{AccountView, AllowanceView};
+use serde_json::Value;
 
 use super::reader::AssetReadArgs;
+use super::statement::read_time;
 use crate::args::GlobalArgs;
 use crate::commands::audit::proof::ProofArgs;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::format::{with_fields, without};
+use crate::output::format::{time_text, with_fields, without};
 use crate::rpc::locks::LockHolder;
 use crate::session::Session;
 
@@ -26,6 +32,10 @@ pub(crate) struct ShowBalance {
     /// The asset's name.
     #[arg(long, value_parser = read_name)]
     asset: Name,
+    /// Read the state after the last block before this time, such as 2030-01-31T17:00:00+01:00. A date means its start,
+    /// at midnight UTC.
+    #[arg(long, value_name = "TIME", value_parser = read_time, conflicts_with = "at")]
+    at_time: Option<TimeMs>,
     #[command(flatten)]
     proving: ProofArgs,
     #[command(flatten)]
@@ -40,7 +50,8 @@ impl ShowBalance {
     }
 
     async fn show(&self, session: &Session, context: &mut AssetContext, output: Output) -> Result<(), CliError> {
-        let (namespace, asset, at) = (&self.reading.namespace, &self.asset, self.reading.at);
+        let (namespace, asset) = (&self.reading.namespace, &self.asset);
+        let at = self.height(session, output).await?;
         let account = context.account(self.account.as_deref())?;
         let (record, timeout) = (RecordKey::Account(account.clone(), asset.clone()), context.timeout);
         let holder = async {
@@ -63,13 +74,27 @@ impl ShowBalance {
             let found = context.assets(namespace).await?.balance(&account, asset, at).await?;
             (found.map(|found| (found.value, decimals, found.height)), None)
         };
-        let (balance, decimals, height) = found.ok_or_else(|| self.reading.no_account(context, asset, &account))?;
+        let (balance, decimals, height) = found.ok_or_else(|| self.reading.no_account(context, asset, &account, at))?;
         let [available, held] = [balance.available, balance.held].map(|units| decimals.format(units));
         let view = AccountView::new(namespace, &account, asset, decimals, balance, &context.membership);
         let status = context.assets(namespace).await?.status(&account, asset, at).await?;
         let caveat = if proof.is_some() { " (not proven)" } else { "" };
         let json = without(view.with_status(status), &["owner", "label", "record_key", "version"]);
-        let json = with_fields(json, [("height", height.to_string().into())]);
+        let allowances = self.allowances(session, context, &account, at).await?;
+        if allowances.is_none() {
+            output.warn("the nodes no longer know the allowances at this height");
+        }
+        let lines = allowances.iter().flatten().map(|(spender, allowance)| {
+            let text = allowance_text(&context.show_owner(spender), *allowance, asset, decimals);
+            format!("\nallowance     {text}{caveat}")
+        });
+        let lines = String::from_iter(lines);
+        let view = |(spender, allowance)| allowance_json(&account, &spender, allowance, decimals, &context.membership);
+        let allowances = allowances.map(|all| Value::from_iter(all.into_iter().map(view)));
+        let json = with_fields(
+            json,
+            [("height", height.to_string().into()), ("allowances", allowances.into())],
+        );
         let json = match proof {
             Some(proof) => with_fields(json, [("proof", proof)]),
             None => json,
@@ -77,9 +102,56 @@ impl ShowBalance {
         output.data(
             &holder.add_to(json),
             format!(
-                "available     {available} {asset}\nheld          {held} {asset}\nstatus        {}{caveat}",
+                "available     {available} {asset}\nheld          {held} {asset}\nstatus        {}{caveat}{lines}",
                 AccountStatus::name(status)
             ),
         )
     }
+
+    /// The height that --at or --at-time selects.
+    async fn height(&self, session: &Session, output: Output) -> Result<Option<Height>, CliError> {
+        let Some(time) = self.at_time else {
+            return Ok(self.reading.at);
+        };
+        let reader = session.client.reader(session.read_timeout());
+        if reader.last_block().await?.block().header().time < time {
+            output.warn("the chain has not reached this time, so the balance can still change");
+        }
+        Ok(Some(reader.height_before(time).await?))
+    }
+
+    /// `None` if the nodes lack that history. They may still know the balance, if it has not changed since.
+    async fn allowances(
+        &self,
+        session: &Session,
+        context: &mut AssetContext,
+        account: &Account,
+        at: Option<Height>,
+    ) -> Result<Option<Vec<(Owner, Allowance)>>, CliError> {
+        if session.client.governance(context.timeout).await?.level < Level::APPLICATIONS {
+            return Ok(Some(Vec::new()));
+        }
+        let (assets, mut options) = (context.assets(&self.reading.namespace).await?, ReadOptions::default());
+        options.at = at;
+        match assets.allowances(account, &self.asset, &options).await {
+            Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => Ok(None),
+            listing => Ok(Some(listing?.items)),
+        }
+    }
+}
+
+pub(super) fn allowance_text(spender: &str, allowance: Allowance, asset: &Name, decimals: Decimals) -> String {
+    let left = decimals.format(allowance.left.try_into().unwrap_or(i128::MAX));
+    format!("{left} {asset} for {spender}, until {}", time_text(allowance.deadline))
+}
+
+pub(super) fn allowance_json(
+    account: &Account,
+    spender: &Owner,
+    allowance: Allowance,
+    decimals: Decimals,
+    membership: &Membership,
+) -> Value {
+    let view = AllowanceView::new(account, spender, allowance, decimals, membership);
+    without(view, &["version"])
 }

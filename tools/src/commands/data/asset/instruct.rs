@@ -3,7 +3,8 @@
 use clap::{Args, Subcommand};
 use quipu_client::plan::text::{read_deadline, read_decimals, read_name};
 use quipu_client::plan::{
-    AssetContext, Deadline, Draft, DraftAction, DraftDefinition, DraftPayment, DraftRefund, HoldReference, Step,
+    AssetContext, Deadline, Draft, DraftAction, DraftAllowance, DraftDefinition, DraftPayment, DraftRefund,
+    HoldReference, Step,
 };
 use quipu_ledger::asset::{Decimals, FreezeScope};
 use quipu_ledger::operation::Namespace;
@@ -12,6 +13,7 @@ use quipu_ledger::policy::Name;
 use super::expired::ExpiredHolds;
 use super::id_scope::IdScopeArg;
 use super::plan::{UserPlan, check_reason, context_for};
+use super::review::Review;
 use crate::args::GlobalArgs;
 use crate::commands::data::tx::send::SendArgs;
 use crate::error::CliError;
@@ -59,7 +61,8 @@ pub(crate) enum InstructionCommand {
     Refund(Refund),
     /// Stop payments from and to an account.
     ///
-    /// Only the issuer can, in a namespace that allows controls; see `quipu namespace allow-controls`.
+    /// Only the issuer can, in a namespace that allows controls; see `quipu namespace allow-controls`. Exits with code
+    /// 6 if the status changes meanwhile, or if --id repeats a freeze that has since been undone.
     Freeze(Freeze),
     /// Make a frozen account active again.
     Unfreeze(Unfreeze),
@@ -70,8 +73,8 @@ pub(crate) enum InstructionCommand {
     ForceTransfer(ForceTransfer),
     /// Close an empty account for ever.
     ///
-    /// Only its owner can. Its statement stays readable. Closing it again succeeds and changes nothing. Needs protocol
-    /// level 4.
+    /// Only its owner can. Its statement stays readable. Closing it again succeeds and changes nothing. Warns of
+    /// holds that are payable to the account. Needs protocol level 4.
     Close(Close),
     /// Nominate the account that may take over as the issuer, or withdraw the nomination.
     ///
@@ -83,6 +86,16 @@ pub(crate) enum InstructionCommand {
     /// The nominated account is debited by the amount issued, and the old issuer's balance becomes zero. The old issuer
     /// must have no open holds. Accepting again succeeds and changes nothing.
     AcceptIssuer(AcceptIssuer),
+    /// Let a spender pay from an account, up to a limit and until a deadline, or revoke that.
+    ///
+    /// Only the account's owner can, in a namespace that has a rule on `allow`. A grant replaces the spender's earlier
+    /// allowance, and prints what was left of it. Exits with code 6 if the spender draws meanwhile. Needs protocol
+    /// level 6.
+    Allow(Allow),
+    /// Pay from another owner's account, under an allowance.
+    ///
+    /// The id belongs to the spender, and with --id the command is safe to repeat. Needs protocol level 6.
+    Draw(Draw),
 }
 
 /// Options of every instruction.
@@ -248,7 +261,8 @@ pub(crate) struct Refund {
     /// The amount to pay back (default: all that has not been refunded).
     #[arg(allow_negative_numbers = true)]
     amount: Option<String>,
-    /// The owner of the id, if several have used it: that of the payer for a transfer, and of the payee for a post.
+    /// The owner of the id, if several have used it: that of the payer for a transfer, of the payee for a post, and the
+    /// spender for a draw.
     #[arg(long)]
     owner: Option<String>,
     /// The account to pay back. Needed if the payer has left the network.
@@ -271,6 +285,9 @@ pub(crate) struct Freeze {
     /// Let the account still receive payments.
     #[arg(long)]
     debits_only: bool,
+    /// Confirm that --debits-only replaces a full freeze.
+    #[arg(long)]
+    replace: bool,
     #[command(flatten)]
     target: Unfreeze,
 }
@@ -331,6 +348,43 @@ pub(crate) struct AcceptIssuer {
     instruction: InstructionArgs,
 }
 
+#[derive(Args, Debug)]
+pub(crate) struct Allow {
+    /// The most that all draws together may pay.
+    #[arg(allow_negative_numbers = true, required_unless_present = "revoke")]
+    amount: Option<String>,
+    /// The member or the organisation that may draw, to any payee.
+    #[arg(long, value_name = "OWNER")]
+    spender: String,
+    /// Until when the spender can draw: a duration such as 30d, or a time such as 2030-01-31T17:00:00Z.
+    #[arg(long, value_name = "WHEN", value_parser = read_deadline, required_unless_present = "revoke")]
+    deadline: Option<Deadline>,
+    /// End the spender's allowance.
+    #[arg(long, conflicts_with_all = ["amount", "deadline"])]
+    revoke: bool,
+    /// The account to pay from: OWNER or OWNER/LABEL (default: the sender's own).
+    #[arg(long)]
+    account: Option<String>,
+    #[command(flatten)]
+    asset: AssetArgs,
+    #[command(flatten)]
+    instruction: InstructionArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Draw {
+    /// The payer's account: OWNER or OWNER/LABEL.
+    #[arg(long, value_name = "ACCOUNT")]
+    from: String,
+    /// Whose allowance to use (default: the sender's, or its organisation's if only that has one).
+    #[arg(long, value_name = "OWNER")]
+    spender: Option<String>,
+    #[command(flatten)]
+    payment: PaymentArgs,
+    #[command(flatten)]
+    instruction: InstructionArgs,
+}
+
 impl InstructionCommand {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let (args, action) = match self {
@@ -366,6 +420,8 @@ impl InstructionCommand {
                 &it.instruction,
                 DraftAction::TakeOver(it.asset.clone(), it.account.clone()),
             ),
+            Self::Allow(it) => (&it.instruction, it.action()),
+            Self::Draw(it) => (&it.instruction, it.action()),
         };
         let mut draft = Draft::new(args.namespace.clone(), args.id.clone(), action);
         if let Self::Transfer(transfer) | Self::Hold(Hold { transfer, .. }) = self {
@@ -382,10 +438,12 @@ impl InstructionCommand {
             }
             let mut planned = UserPlan::new(context);
             planned.add(&step, None).await?;
-            match sending.offline_file() {
-                Some(path) => sending.sign_offline(&session, output, &planned.plan.operations()?, path),
-                None => planned.send(&session, sending, None, global, output).await,
+            if let Some(path) = sending.offline_file() {
+                return sending.sign_offline(&session, output, &planned.plan.operations()?, path);
             }
+            let may_weaken = matches!(self, Self::Freeze(it) if it.replace);
+            planned.review = Review::of(&mut planned.plan, may_weaken).await?;
+            planned.send(&session, sending, None, global, output).await
         })
     }
 
@@ -393,9 +451,12 @@ impl InstructionCommand {
     fn stated_asset(&self) -> Option<(&Name, &StatedAssetArgs)> {
         let args = match self {
             Self::Open(Open { asset, .. })
+            | Self::Allow(Allow { asset, .. })
             | Self::Close(Close { asset, .. })
             | Self::SetIssuer(SetIssuer { asset, .. }) => asset,
-            Self::Issue(Issue { payment, .. }) | Self::ForceTransfer(ForceTransfer { payment, .. }) => &payment.asset,
+            Self::Issue(Issue { payment, .. })
+            | Self::Draw(Draw { payment, .. })
+            | Self::ForceTransfer(ForceTransfer { payment, .. }) => &payment.asset,
             Self::Transfer(transfer) | Self::Hold(Hold { transfer, .. }) => &transfer.payment.asset,
             Self::Unfreeze(target) | Self::Freeze(Freeze { target, .. }) => &target.asset,
             Self::Refund(refund) => return Some((refund.asset.as_ref()?, &refund.stated)),
@@ -457,6 +518,20 @@ impl Refund {
         (refund.owner, refund.asset) = (self.owner.clone(), self.asset.clone());
         (refund.from, refund.to, refund.amount) = (self.from.clone(), self.to.clone(), self.amount.clone());
         refund
+    }
+}
+
+impl Allow {
+    fn action(&self) -> DraftAction {
+        let (account, spender) = (self.account.clone(), self.spender.clone());
+        let grant = self.amount.clone().zip(self.deadline);
+        DraftAction::Allow(DraftAllowance::new(self.asset.name(), account, spender, grant))
+    }
+}
+
+impl Draw {
+    fn action(&self) -> DraftAction {
+        DraftAction::Draw(self.payment.draft(Some(&self.from)), self.spender.clone())
     }
 }
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::explain::refusal_error;
 use super::repeat;
+use super::review::{Review, outdated_error};
 use crate::args::GlobalArgs;
 use crate::commands::data::tx::send::{Executed, SendArgs};
 use crate::commands::data::tx::status_text;
@@ -20,7 +21,7 @@ use crate::output::json::with_detail;
 use crate::output::{Output, describe, instructions};
 use crate::rpc::block::status_json;
 use crate::rpc::claims::ClaimArgs;
-use crate::rpc::refusal::{self, LEVEL_4_HINT};
+use crate::rpc::refusal::{self, ALLOWANCES_HINT, LEVEL_4_HINT};
 use crate::session::Session;
 
 /// Reads the current membership, for instructions of the session's key.
@@ -52,13 +53,14 @@ pub(crate) fn check_reason(step: &Step, sending: &SendArgs) -> Result<(), CliErr
 /// A plan, and the line of each step if they come from a file.
 pub(crate) struct UserPlan {
     pub(crate) plan: Plan,
+    pub(super) review: Review,
     lines: Vec<Option<usize>>,
 }
 
 impl UserPlan {
     pub(crate) fn new(context: AssetContext) -> Self {
-        let (plan, lines) = (Plan::new(context), Vec::new());
-        Self { plan, lines }
+        let (plan, review, lines) = (Plan::new(context), Review::default(), Vec::new());
+        Self { plan, review, lines }
     }
 
     /// Appends a step, which is in `line` if it comes from a file.
@@ -87,9 +89,14 @@ impl UserPlan {
             if status.outcome != Outcome::Applied || self.has_no_instruction() {
                 return executed.report(output);
             }
-            let text =
-                executed.certification.text(status_text(status)) + &instructions::lines(sent, Some(status.outcome));
-            let (mut json, warnings) = (self.json(status, sent), self.plan.warnings());
+            let text = executed.certification.text(status_text(status))
+                + &instructions::lines(sent, Some(status.outcome))
+                + &self.review.text;
+            let (mut json, mut warnings) = (self.json(status, sent), self.plan.warnings());
+            warnings.extend(self.review.warning);
+            if let Some(field) = self.review.field {
+                json = with_fields(json, [field]);
+            }
             output.warn_all(&warnings);
             if !warnings.is_empty() {
                 json = with_fields(json, [("warnings", json!(warnings))]);
@@ -161,7 +168,10 @@ impl UserPlan {
                 let operation = sent.get(index).map(describe::operation).unwrap_or_default();
                 let operation = instruction.map_or(operation, Prepared::words);
                 let message = format!("{cause} ({operation})");
-                CliError { message, ..failure }
+                match (instruction, sent.get(index)) {
+                    (Some(refused), Some(Operation::Require { .. })) => outdated_error(failure, refused),
+                    _ => CliError { message, ..failure },
+                }
             }
         };
         let fields = [
@@ -223,6 +233,9 @@ impl From<PlanError> for CliError {
             PlanError::Random(error) => error.into(),
             PlanError::Refused(detail, ..) => Self::refused(detail, error).hint(hint),
             PlanError::LevelTooLow(_) => Self::new(ExitKind::Rejected, "level_too_low", error).hint(LEVEL_4_HINT),
+            PlanError::LevelLacksAllowances(_) => {
+                Self::new(ExitKind::Rejected, "level_too_low", error).hint(ALLOWANCES_HINT)
+            }
             PlanError::WrongPolicy(_) => Self::new(ExitKind::Rejected, "wrong_policy", error).hint(
                 "choose one with --namespace (see `quipu namespace list`), or create one with `quipu namespace add \
                  NAME --policy assets`",

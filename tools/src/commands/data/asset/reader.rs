@@ -44,9 +44,15 @@ impl AssetReadArgs {
         })
     }
 
-    pub(super) fn no_account(&self, context: &AssetContext, asset: &Name, account: &Account) -> CliError {
+    pub(super) fn no_account(
+        &self,
+        context: &AssetContext,
+        asset: &Name,
+        account: &Account,
+        at: Option<Height>,
+    ) -> CliError {
         let (text, hint) = context.no_account(&self.namespace, asset, account);
-        match self.at {
+        match at {
             Some(height) => CliError::not_found(format!("{text} at height {height}")),
             None => CliError::not_found(text).hint(hint),
         }

@@ -1,8 +1,11 @@
 //! `asset statement`: the postings of an account as text, JSON or CSV. Each page is printed before the next is read.
 
+use std::time::Duration;
+
 use clap::Args;
 use quipu_client::plan::AssetContext;
 use quipu_client::plan::text::read_name;
+use quipu_client::protocol::Unavailable;
 use quipu_client::{Assets, ClientError, Listing, ReadError, ReadOptions};
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_ledger::asset::{Account, Decimals, PostingKind, StatementFilter, StatementLine};
@@ -17,7 +20,7 @@ use super::reader::AssetReadArgs;
 use crate::args::GlobalArgs;
 use crate::error::CliError;
 use crate::output::Output;
-use crate::output::format::{read_version, time_text, to_json};
+use crate::output::format::{read_version, to_json};
 
 /// The number of postings that are read and printed at a time.
 const PAGE_POSTINGS: usize = 1000;
@@ -36,6 +39,9 @@ pub(crate) struct Statement {
     /// Write CSV, whatever --output says. Text that a spreadsheet would run as a formula gets a leading apostrophe.
     #[arg(long)]
     csv: bool,
+    /// With --csv: add rows for the opening and the closing balance, which text and JSON always have.
+    #[arg(long, requires = "csv")]
+    balances: bool,
     /// Stop after the transaction that reaches this many postings (default: no limit).
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
@@ -71,6 +77,13 @@ struct Page {
     items: Vec<StatementLine>,
     next: Option<Version>,
     height: Height,
+}
+
+/// The balances at the start and the end of the period. `None` if the nodes lack that history.
+#[derive(Default)]
+struct Totals {
+    opening: Option<String>,
+    closing: Option<String>,
 }
 
 impl Statement {
@@ -115,6 +128,7 @@ impl Statement {
         let limit = self.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(usize::MAX);
         let (mut options, mut count) = (ReadOptions::default(), 0_usize);
         (options.after, options.at) = (self.after, self.reading.at);
+        let mut totals = None;
         let (next, height) = loop {
             let wanted = limit.saturating_sub(count);
             options.limit = if self.memo.is_some() {
@@ -123,7 +137,13 @@ impl Statement {
                 wanted.min(PAGE_POSTINGS)
             };
             let page = self.read_page(&assets, &account, &options).await?;
-            let mut page = page.ok_or_else(|| self.reading.no_account(context, asset, &account))?;
+            let mut page = page.ok_or_else(|| self.reading.no_account(context, asset, &account, self.reading.at))?;
+            if totals.is_none() {
+                let totals = totals.insert(self.totals(&assets, &account, page.height, decimals).await?);
+                if self.after.is_none() {
+                    pending += &self.total_row(totals, self.reverse, format);
+                }
+            }
             if let Some(text) = &self.memo {
                 page.keep_matches(text, wanted);
             }
@@ -140,14 +160,59 @@ impl Statement {
             }
             (options.after, options.at) = (page.next, Some(page.height));
         };
-        if let Some(next) = next {
-            output.note(format_args!("there is more: --after {next} --at {height}"));
+        let totals = totals.unwrap_or_default();
+        match next {
+            Some(next) => output.note(format_args!("there is more: --after {next} --at {height}")),
+            None => output.bytes(self.total_row(&totals, !self.reverse, format).as_bytes())?,
         }
         if format == Format::Json {
             let next = Value::from(next.map(|next| next.to_string()));
-            output.line(format_args!(r#"],"next":{next},"height":"{height}"}}"#))?;
+            let [opening, closing] = [totals.opening, totals.closing].map(Value::from);
+            output.line(format_args!(
+                r#"],"next":{next},"height":"{height}","opening_balance":{opening},"closing_balance":{closing}}}"#
+            ))?;
         }
         Ok(())
+    }
+
+    async fn totals(
+        &self,
+        assets: &Assets,
+        account: &Account,
+        at: Height,
+        decimals: Decimals,
+    ) -> Result<Totals, CliError> {
+        let before = async |time| match assets.total_before(account, &self.asset, time, at).await {
+            Err(ReadError::Unavailable(Unavailable::NotKnownHere { .. })) => Ok(None),
+            total => total.map(|units| Some(decimals.format(units))),
+        };
+        let opening = match self.since {
+            Some(_) => before(self.since).await?,
+            None => Some(decimals.format(0)),
+        };
+        let closing = before(self.until).await?;
+        Ok(Totals { opening, closing })
+    }
+
+    /// The row of the opening or the closing balance, if the format has one.
+    fn total_row(&self, totals: &Totals, is_closing: bool, format: Format) -> String {
+        let (kind, time, balance) = if is_closing {
+            ("closing", self.until, &totals.closing)
+        } else {
+            ("opening", self.since, &totals.opening)
+        };
+        let (time, balance) = (time.map(sortable_time).unwrap_or_default(), balance.as_deref());
+        match format {
+            Format::Text => {
+                let line = text_line([&time, kind, "", balance.unwrap_or("unknown"), "", "", "", ""]);
+                format!("{}\n", line.trim_end())
+            }
+            Format::Csv if self.balances => {
+                let (asset, balance) = (csv_text(self.asset.as_str()), balance.unwrap_or_default());
+                format!("{time},{kind},,,,{asset},{balance},,,,,,,\n")
+            }
+            _ => String::new(),
+        }
     }
 
     /// Nodes of earlier releases know neither filters nor memos, but can still serve a plain statement.
@@ -178,7 +243,7 @@ impl Statement {
         let balance = posting.available.saturating_add(posting.held);
         let [amount, balance, available, held] =
             [posting.amount, balance, posting.available, posting.held].map(|units| decimals.format(units));
-        let (time, kind, id) = (time_text(posting.time), posting.kind.name(), &posting.id.id);
+        let (time, kind, id) = (sortable_time(posting.time), posting.kind.name(), &posting.id.id);
         let (counterparty, hold) = (posting.counterparty.to_text(membership), posting.hold.as_ref());
         match format {
             Format::Text => {
@@ -239,7 +304,7 @@ impl Page {
 }
 
 /// Reads a date, or a time with its offset. No block is older than 1970.
-fn read_time(text: &str) -> Result<TimeMs, &'static str> {
+pub(super) fn read_time(text: &str) -> Result<TimeMs, &'static str> {
     const EXPECTED: &str = "give a date such as 2030-01-31, or a time with its offset, such as 2030-01-31T17:00:00Z";
     // A `jiff::Timestamp` ends before 9999-12-31, which often stands for "no end".
     let pieces = jiff::fmt::temporal::Pieces::parse(text).map_err(|_| EXPECTED)?;
@@ -251,6 +316,12 @@ fn read_time(text: &str) -> Result<TimeMs, &'static str> {
     let time = pieces.date().to_datetime(pieces.time().unwrap_or_default());
     let elapsed = time.duration_since(offset.to_datetime(jiff::Timestamp::UNIX_EPOCH));
     Ok(TimeMs(elapsed.as_millis().try_into().unwrap_or(0)))
+}
+
+/// RFC 3339 in UTC, always with milliseconds, so that times sort as text.
+fn sortable_time(time: TimeMs) -> String {
+    let epoch = jiff::tz::Offset::UTC.to_datetime(jiff::Timestamp::UNIX_EPOCH);
+    format!("{:.3}Z", epoch.saturating_add(Duration::from_millis(time.0)))
 }
 
 fn text_line([time, kind, amount, balance, held, counterparty, id, memo]: [&str; 8]) -> String {
@@ -281,7 +352,18 @@ fn csv_text(text: impl AsRef<[u8]>) -> String {
 mod tests {
     use proptest::prelude::*;
 
-    use super::csv_text;
+    use super::{csv_text, read_time, sortable_time};
+
+    #[test]
+    fn times_have_one_width() {
+        for text in [
+            "2030-01-31T17:00:00.000Z",
+            "2030-01-31T17:00:00.500Z",
+            "9999-12-31T00:00:00.000Z",
+        ] {
+            assert_eq!(sortable_time(read_time(text).unwrap()), text);
+        }
+    }
 
     proptest! {
         #[test]

@@ -29,9 +29,10 @@ pub(crate) struct Apply {
     /// "HEIGHT.POSITION". Keys and values are strings, or {"hex": "00ff"} for binary data.
     ///
     /// "op" can also be "define", "open", "issue", "transfer", "hold", "post", "void", "refund" (of "original"),
-    /// "freeze", "unfreeze", "force-transfer", "close", "set-issuer" or "accept-issuer", with the arguments of that
-    /// `quipu asset` command as fields, such as "asset", "amount": "12.50", "to" and "id". If they have ids, applying the
-    /// file again pays nothing. "hand-over" gives the owned "key" to the owner "to".
+    /// "freeze", "unfreeze", "force-transfer", "close", "set-issuer", "accept-issuer", "allow", "revoke" (an allowance)
+    /// or "draw", with the arguments of that `quipu asset` command as fields, such as "asset", "amount": "12.50", "to"
+    /// and "id". If they have ids, applying the file again pays nothing. "hand-over" gives the owned "key" to the owner
+    /// "to".
     file: PathBuf,
     /// The namespace of the operations that do not name one.
     #[arg(long, default_value = "default", value_parser = read_namespace)]

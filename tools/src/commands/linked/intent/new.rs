@@ -152,7 +152,7 @@ impl New {
             if matches!(&step, Step::Instruction(draft) if draft.action.needs_level_4()) {
                 let text = format!(
                     "{}: line {line}: an intent cannot freeze, unfreeze or close an account, force a transfer, refund, \
-                     or change an issuer",
+                     change an issuer, or grant, revoke or use an allowance",
                     file.display()
                 );
                 return Err(CliError::usage(text).hint("send that instruction with `quipu tx apply` or `quipu asset`"));

@@ -1,0 +1,143 @@
+//! Allowances, from the command line and over HTTP.
+
+use quipu_ledger::asset::Allowance;
+use quipu_ledger::codec;
+use serde_json::{Value, json};
+
+use super::Bank;
+use crate::run::{Rows as _, assert_has, text};
+
+const GRANT: &str = "asset allow 50 --spender bob --deadline 30d EUR! --key alice.key";
+const REVOKE: &str = "asset allow --revoke --spender bob EUR! --key alice.key";
+
+fn draw(words: &str) -> String {
+    format!("asset draw {words} --from alice --to mint EUR! --key bob.key")
+}
+
+fn enable(bank: &Bank) {
+    bank.write(
+        "rules.toml",
+        r#"rule.allow = { on = ["allow"], check = "true", message = "Allowed." }"#,
+    );
+    bank.ok("rules set rules.toml --namespace cash");
+}
+
+#[test]
+fn a_spender_draws_within_its_allowance_until_that_is_revoked() {
+    let bank = Bank::open();
+    bank.fails(6, GRANT, "need protocol level 6, and the chain has level 1");
+    enable(&bank);
+    let grant = format!("{GRANT} --id mandate");
+    let granted = bank.ok(&grant);
+    let fields = ["kind", "account", "spender", "amount"].map(|it| text(&granted["instructions"][0][it]));
+    assert_eq!(fields, ["allow", "alice", "bob", "50.00"]);
+    for is_repeat in [false, true] {
+        assert_eq!(bank.ok(&draw("30 --id rent"))["already"], is_repeat);
+    }
+    assert_eq!(bank.ok(&grant)["already"], true);
+    bank.ok("asset refund rent 5 --to alice EUR! --key mint.key");
+    bank.refuses(&draw("21"), "exceeds_allowance", "bob may still draw 20.00 EUR");
+    assert_has(&bank.text("asset balance alice EUR!"), "20.00 EUR for bob, until ");
+    assert_eq!(bank.balance("alice"), "75.00 + 0.00");
+    check_http(&bank, &granted);
+
+    let replaced = bank.ok(GRANT);
+    assert_eq!(replaced["previous_allowance"]["left"], "20.00");
+    let receipt = bank.text(&format!("receipt get {} --out receipt", text(&replaced["id"])));
+    assert!(
+        receipt.contains("allowance of 50.00 EUR") && !receipt.contains("\noperation "),
+        "{receipt}"
+    );
+    let deadline = text(&granted["instructions"][0]["deadline"]).parse().unwrap();
+    let read = hex::encode(codec::encode(&Allowance { left: 2000, deadline }));
+    assert_has(&bank.first_operation(&replaced).to_string(), &read);
+    assert_eq!(
+        bank.first_operation(&bank.ok(REVOKE))["kind"],
+        "put",
+        "no draw may stop a revocation"
+    );
+    bank.refuses(
+        &draw("1"),
+        "no_allowance",
+        "bob has no allowance on the EUR account of alice",
+    );
+    bank.fails(6, &grant, "has since been undone");
+}
+
+fn check_http(bank: &Bank, granted: &Value) {
+    let gateway = bank.gateway();
+    let earlier = format!("at={}", text(&granted["height"]));
+    for (query, left) in [("account=alice", "20.00"), (&earlier, "50.00"), ("account=bob", "")] {
+        let page = gateway
+            .get(&format!("/v1/assets/cash/EUR/allowances?{query}"))
+            .expect(200);
+        assert_eq!(page["allowances"].column("left").concat(), left);
+    }
+    let drawn = gateway.get("/v1/instructions/cash/bob/rent").expect(200);
+    let fields = ["kind", "from", "spender", "refunded"].map(|it| text(&drawn[it]));
+    assert_eq!(fields, ["transfer", "alice", "bob", "5.00"]);
+}
+
+mod full_tier {
+    use super::*;
+
+    #[test]
+    #[ignore = "runs some forty commands"]
+    fn refusals_are_explained_and_an_organisation_draws_once() {
+        let bank = Bank::open();
+        bank.ok(&format!(
+            "{GRANT} --account alice --offline --issuer mint --decimals 2 --save early"
+        ));
+        bank.refuses("tx submit early", "malformed", "protocol level 6");
+        bank.ok("network upgrade");
+        bank.refuses(GRANT, "allowances_off", "quipu rules set");
+        enable(&bank);
+        for line in [GRANT, REVOKE] {
+            bank.fails(6, &line.replace("bob", "bobb"), "bobb is not in the network");
+        }
+        bank.fails(2, &GRANT.replace("bob", "bob/x"), "not one of its accounts");
+        bank.refuses(&format!("{GRANT} --account mint"), "not_owner", "only mint can change");
+        bank.refuses(
+            &GRANT.replace("30d", "2020-01-01T00:00:00Z"),
+            "deadline_passed",
+            "a later deadline",
+        );
+        assert_has(&bank.ok(REVOKE)["warnings"].to_string(), "had no allowance");
+
+        bank.ok(&GRANT.replace("bob", "development"));
+        let spender = |words| bank.ok(&draw(words))["instructions"][0]["spender"].take();
+        assert_eq!(spender("1 --id once"), "development");
+        bank.ok(GRANT);
+        assert_eq!(bank.ok(&draw("1 --id once"))["already"], true);
+        assert_eq!(
+            [spender("1"), spender("1 --spender development")],
+            ["bob", "development"]
+        );
+        bank.refuses(&draw("1 --spender mint"), "not_owner", "only mint can use");
+        bank.ok(&draw(
+            "1 --spender bob --offline --issuer mint --decimals 2 --save draw",
+        ));
+        bank.ok("tx submit draw");
+        assert_eq!(bank.balance("alice"), "96.00 + 0.00");
+
+        bank.write(
+            "leg.json",
+            &json!([{"op": "revoke", "asset": "EUR", "spender": "bob"}]).to_string(),
+        );
+        bank.fails(
+            2,
+            "intent new deal --leg . alice leg.json --namespace cash",
+            "an allowance",
+        );
+        bank.ok("member revoke bob");
+        assert_eq!(bank.ok(REVOKE)["previous_allowance"]["left"], "48.00");
+        bank.ok("member revoke alice");
+        bank.refuses(
+            "asset draw 1 --from alice --to mint EUR!",
+            "unknown_owner",
+            "alice is not in the network",
+        );
+        bank.0.down();
+        bank.ok("verify node1 --genesis genesis.toml");
+    }
+}
