@@ -145,7 +145,7 @@ const LAYERS: &[Layers] = &[
             // These types contain one another.
             "block+certificate+membership+quorum+recovery+voter_set range",
             "state transaction",
-            "operation result vote",
+            "level operation result vote",
         ],
     },
     Layers {
