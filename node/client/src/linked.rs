@@ -6,7 +6,9 @@
 //!
 //! Everything here can be interrupted and repeated by any member, because all progress is in the ledgers' states.
 
+mod discard;
 mod error;
+mod give_up;
 mod intents;
 mod ledger;
 mod ledgers;

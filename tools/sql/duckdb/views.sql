@@ -64,10 +64,14 @@ FROM (
     ) AS age
     FROM (
         SELECT *,
-            lead(moved) OVER (PARTITION BY namespace, key, ledger ORDER BY height, position) AS next_is_move,
-            sum(CASE WHEN NOT moved THEN 0 WHEN deleted THEN 1 ELSE -1 END)
+            lead(moved AND step IS NULL)
+                OVER (PARTITION BY namespace, key, ledger ORDER BY height, position) AS next_is_move,
+            sum(CASE WHEN NOT moved OR step IS NOT NULL THEN 0 WHEN deleted THEN 1 ELSE -1 END)
                 OVER (PARTITION BY namespace, key) AS in_transit
         FROM writes
+        -- No shard receives the stale keys that a restored one discards.
+        LEFT JOIN (SELECT ledger, height, position, step FROM transactions WHERE step = 'discard') AS discards
+            USING (ledger, height, position)
     ) AS versions
     -- Each ledger's last version, or the last before a move that no shard has received yet.
     WHERE NOT deleted AND (

@@ -42,9 +42,11 @@ fn scope(command: &[&str]) -> Option<Scope> {
         | ["request", "send"]
         | ["tx", "show" | "submit"]
         | ["receipt", "get"]
-        | ["shard", "list" | "move" | "remove"]
+        | ["shard", "list" | "move" | "remove" | "give-up"]
         | ["relay" | "mirror"] => Scope::AllShards,
-        ["get" | "scan" | "history"] | ["tx", "put" | "delete" | "apply" | "import"] | ["rules", "try"] => Scope::Keys,
+        ["get" | "scan" | "history"] | ["tx", "put" | "delete" | "apply" | "import"] | ["rules", "try" | "check"] => {
+            Scope::Keys
+        }
         ["node" | "block" | "link", _]
         | ["watch" | "top" | "bench"]
         | ["backup", "create"]

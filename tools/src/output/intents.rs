@@ -112,6 +112,10 @@ pub(crate) fn step_words(step: &Step, name: LedgerNames<'_>) -> String {
                 MoveKind::Close => format!("end the move of buckets of {namespace} to ledger {peer}"),
             }
         }
+        Step::Discard(step) => format!(
+            "discard stale keys of {}, in buckets that were given up",
+            step.namespace
+        ),
         _ => step.name().to_owned(),
     }
 }

@@ -52,6 +52,11 @@ impl TransactionOrigin {
         matches!(self.step(), Some(Step::Move(_)))
     }
 
+    /// Whether the transaction deletes the stale keys of a restored shard.
+    pub(crate) fn is_discard(&self) -> bool {
+        matches!(self.step(), Some(Step::Discard(_)))
+    }
+
     fn step(&self) -> Option<Step> {
         Step::of(&self.transaction.body().operations)
     }

@@ -302,11 +302,28 @@ impl From<LinkedError> for CliError {
                 "wrong_shard",
                 "send the remaining requests of `quipu shard init` or `quipu shard add`, or repeat that command",
             ),
-            LinkedError::RolledBack(..) => with(
+            LinkedError::RolledBack(name, _) => with(
                 ExitKind::Failure,
                 "rolled_back",
-                "rebuild that shard from a backup or an archive that is newer than its last move",
+                &format!(
+                    "rebuild that shard from a copy that is newer than its last move or, if there is none, run \
+                     `quipu shard give-up {name}`"
+                ),
             ),
+            LinkedError::NotRolledBack(_) => with(
+                ExitKind::Failure,
+                "not_rolled_back",
+                "nothing was changed; `quipu shard list` names a restored shard if the --network knows all shards",
+            ),
+            LinkedError::CannotGiveUp(..) => with(
+                ExitKind::Failure,
+                "cannot_give_up",
+                "nothing was changed; rebuild that shard from a copy that is newer than its last move",
+            ),
+            LinkedError::NotProven(_, quipu_client::ProofError::Invalid(_)) => {
+                Self::verification("false_proof", message)
+            }
+            LinkedError::RecordChanged(_) => with(ExitKind::Unavailable, "unresolved", "repeat the command"),
             LinkedError::Aborted(..) | LinkedError::RuleFailed(..) => with(ExitKind::Rejected, "aborted", ""),
             LinkedError::InDoubt(_, Some(cause)) if cause.is_permanent() => {
                 let remedy = Self::from(*cause).hint;

@@ -1,6 +1,7 @@
 //! Intents and shards on real ledgers.
 
 mod faults;
+pub(crate) mod give_up;
 mod intents;
 mod market;
 pub(crate) mod one_network;

@@ -3,6 +3,7 @@
 mod commit;
 pub mod copies;
 mod decoding;
+mod give_up;
 mod levels;
 mod links;
 pub mod moves;

@@ -43,7 +43,7 @@ impl Move {
         }
     }
 
-    fn bucket(&self) -> Bucket {
+    pub fn bucket(&self) -> Bucket {
         Bucket::of(self.tag.as_bytes())
     }
 
@@ -62,7 +62,7 @@ impl Move {
         next_move([&mut self.source, &mut self.target], self.space, &buckets, limit)
     }
 
-    fn turn(&mut self) -> (MoveKind, Verdict) {
+    pub fn turn(&mut self) -> (MoveKind, Verdict) {
         let buckets = [self.bucket()];
         take_turn([&mut self.source, &mut self.target], self.space, &buckets)
     }
@@ -89,7 +89,7 @@ impl Move {
     }
 
     /// The values on the source and on the target.
-    fn values(&self) -> [Vec<&[u8]>; 2] {
+    pub fn values(&self) -> [Vec<&[u8]>; 2] {
         [&self.source, &self.target]
             .map(|ledger| ledger.scan(self.space, b"").iter().map(|(_, value)| *value).collect())
     }

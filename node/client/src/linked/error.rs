@@ -7,7 +7,7 @@ use quipu_ledger::policy::Detail;
 
 use crate::client::rules::{RuleRefusal, RulesError};
 use crate::protocol::Unavailable;
-use crate::{ClientError, ReadError, WriteError};
+use crate::{ClientError, ProofError, ReadError, WriteError};
 
 /// An error of [`Ledgers`](super::Ledgers) and what builds on it. Ledgers are given by their names.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -17,7 +17,7 @@ pub enum LinkedError {
     #[error("ledger '{0}': {1}")]
     Read(String, ReadError),
     /// A transaction was not applied, or its outcome is unknown.
-    #[error("ledger '{0}': {1}")]
+    #[error("{}", write_text(.0, .1))]
     Write(String, WriteError),
     /// The ledger was not given, and no given ledger has a link that says how to reach it.
     #[error("ledger {0} is not known: no ledger that was given has a link with its genesis")]
@@ -62,7 +62,7 @@ pub enum LinkedError {
     #[error("shard '{0}' does not know that it has handed buckets to '{1}': it was restored from an older copy")]
     RolledBack(String, String),
     /// Like [`Self::Aborted`], because an application rule refused one of the operations.
-    #[error("intent {0} was aborted, and had no effect: {1}")]
+    #[error("{}", .1.error_text(format_args!("intent {} was aborted, and had no effect", .0)))]
     RuleFailed(IntentId, Box<RuleRefusal>),
     /// The ledger's rules could not be evaluated.
     #[error("ledger '{0}': {1}")]
@@ -70,6 +70,27 @@ pub enum LinkedError {
     /// The namespace has different rules on the two shards, so no bucket moves between them.
     #[error("the shards '{0}' and '{1}' have different rules for the namespace, so no bucket moves between them")]
     RulesDiffer(String, String),
+    /// No shard has received more from this one than it has sent, so its keys are the current ones.
+    #[error("shard '{0}' remembers all the buckets that it has handed over, so it has none to give up")]
+    NotRolledBack(String),
+    /// The restored shard cannot be repaired, for this reason.
+    #[error("shard '{0}' cannot give up buckets: {1}")]
+    CannotGiveUp(String, String),
+    /// The shard has not proven its ring and its buckets.
+    #[error("shard '{0}' has not proven its buckets: {1}")]
+    NotProven(String, ProofError),
+    /// The shard has proven another ring or other buckets than it had just reported.
+    #[error("shard '{0}' has proven other buckets than it had reported: a move is running, or a node is faulty")]
+    RecordChanged(String),
+}
+
+fn write_text(ledger: &str, error: &WriteError) -> String {
+    match error {
+        WriteError::RuleFailed { id, rule, .. } => {
+            rule.error_text(format_args!("transaction {id} had no effect on ledger '{ledger}'"))
+        }
+        _ => format!("ledger '{ledger}': {error}"),
+    }
 }
 
 fn cause_text(cause: Option<&LinkedError>) -> String {
@@ -113,6 +134,8 @@ impl LinkedError {
             Self::Write(_, WriteError::Rejected(rejection)) => !matches!(rejection.code(), "busy" | "expired"),
             Self::Write(_, WriteError::Unsettled(_))
             | Self::NotCertified(_)
+            | Self::NotProven(_, ProofError::TimedOut)
+            | Self::RecordChanged(_)
             | Self::NotServed
             | Self::NotJoined(_)
             | Self::NoResponse(_) => false,

@@ -18,10 +18,10 @@ use crate::protocol::{Consistency, Entry, RequestBody, ResponseBody};
 /// The number of buckets that are frozen at a time: 1/64 of the namespace.
 const BUCKETS_PER_MOVE: usize = 64;
 /// A batch leaves room in its transaction for a proof and two shard records.
-const BATCH_BYTES: usize = 180 * 1024;
-const BATCH_KEYS: usize = 1000;
+pub(super) const BATCH_BYTES: usize = 180 * 1024;
+pub(super) const BATCH_KEYS: usize = 1000;
 /// The number of buckets that are read at once, and the most keys that are read from each.
-const READ_AT_ONCE: (usize, u32) = (8, 128);
+pub(super) const READ_AT_ONCE: (usize, u32) = (8, 128);
 
 /// How far a rebalancing has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -176,6 +176,8 @@ impl Shards {
     async fn carry_out(&self, planned: &PlannedMove, progress: &mut MoveProgress) -> Result<(), LinkedError> {
         let (source, target) = (&planned.source, &self.ledgers.get(planned.target).await?);
         let (from, to, key) = (source.network(), planned.target, ShardRecord::key(&self.namespace));
+        // A shard with stale keys refuses every step, so buckets that were frozen for it would stay frozen.
+        tokio::try_join!(self.discard(source, drop), self.discard(target, drop))?;
         loop {
             let (ours, theirs, forward, backward) = tokio::try_join!(
                 source.record(&key, ShardRecord::decode),
@@ -279,7 +281,7 @@ impl Shards {
         Ok(batch)
     }
 
-    async fn read_bucket(&self, source: &Ledger, bucket: Bucket) -> Result<Vec<Entry>, LinkedError> {
+    pub(super) async fn read_bucket(&self, source: &Ledger, bucket: Bucket) -> Result<Vec<Entry>, LinkedError> {
         let request = RequestBody::Scan {
             namespace: self.namespace.clone(),
             prefix: bucket.prefix().to_vec(),
@@ -294,8 +296,8 @@ impl Shards {
         }
     }
 
-    /// Finishes the intents that have locks in frozen buckets. No new ones can arise there.
-    async fn release_locks(&self, source: &Ledger, buckets: &[Bucket]) -> Result<(), LinkedError> {
+    /// Finishes the intents that have locks in frozen or given-up buckets. No new ones can arise there.
+    pub(super) async fn release_locks(&self, source: &Ledger, buckets: &[Bucket]) -> Result<(), LinkedError> {
         let prefix = lock_prefix(&self.namespace);
         let is_inside = |lock: &&Entry| {
             let rest = lock.key.get(prefix.len()..).unwrap_or_default();

@@ -12,7 +12,7 @@ use crate::server::json::Digest;
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(super) struct StepView {
     /// `execute`, `prepare`, `refuse`, `decide`, `commit` or `roll_back` for an intent; `advance` for a link; `freeze`,
-    /// `ship`, `receive` or `close` for a move of buckets.
+    /// `ship`, `receive` or `close` for a move of buckets; `discard` for the keys of given-up buckets.
     kind: &'static str,
     /// The intent's id.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -26,7 +26,7 @@ pub(super) struct StepView {
     /// The network id of the other ledger of a link or a move.
     #[serde(skip_serializing_if = "Option::is_none")]
     ledger: Option<Digest>,
-    /// The sharded namespace of a move.
+    /// The sharded namespace of a move or a discard.
     #[serde(skip_serializing_if = "Option::is_none")]
     namespace: Option<String>,
 }
@@ -51,6 +51,7 @@ impl StepView {
                 view.ledger = Some(step.peer.into());
                 view.namespace = Some(step.namespace.to_string());
             }
+            Step::Discard(step) => view.namespace = Some(step.namespace.to_string()),
             _ => {}
         }
         Some(view)

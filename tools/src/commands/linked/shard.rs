@@ -15,6 +15,7 @@ use quipu_ledger::shard::Ring;
 use serde_json::json;
 
 use super::link::{read_url, report};
+use super::shard_give_up::GiveUp;
 use super::shard_list;
 use super::shard_progress::RingProgress;
 use crate::args::GlobalArgs;
@@ -60,6 +61,12 @@ pub(crate) enum ShardCommand {
     /// Needs no administrator. Use it after the requests of `shard add --sign` or `shard remove --sign` have been sent,
     /// or to resume a move that was interrupted.
     Move(NamespaceArgs),
+    /// Make a restored shard give up the buckets that it has handed over since its backup.
+    ///
+    /// Deletes its stale keys in those buckets, so that buckets can move again. Writes to them that it has accepted since
+    /// the restore are lost. Every shard must respond. Needs the restored shard's administrators, and includes its
+    /// upgrade to protocol level 6. If it is interrupted, or once the request of --sign has been sent, repeat the command.
+    GiveUp(GiveUp),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -68,7 +75,7 @@ pub(crate) struct NamespaceArgs {
     #[arg(long, default_value = "default", value_parser = read_namespace)]
     namespace: Namespace,
     #[command(flatten)]
-    ledgers: LedgerArgs,
+    pub(super) ledgers: LedgerArgs,
 }
 
 /// Options of the subcommands that change the ring.
@@ -125,6 +132,7 @@ impl ShardCommand {
             }),
             Self::Add(add) => add.run(global, output),
             Self::Remove(remove) => remove.run(global, output),
+            Self::GiveUp(give_up) => give_up.run(global, output),
             Self::Move(target) => target.ledgers.run(global, SUBMIT_TIMEOUT, async |ledgers| {
                 move_buckets(&target.open(ledgers).await?, global, output).await
             }),
@@ -134,7 +142,7 @@ impl ShardCommand {
 
 impl NamespaceArgs {
     /// The namespace's shards, with the newest ring that any of them has.
-    async fn open(&self, ledgers: &Ledgers) -> Result<Shards, CliError> {
+    pub(super) async fn open(&self, ledgers: &Ledgers) -> Result<Shards, CliError> {
         let shards = ledgers.shards(&self.namespace).await?.ok_or_else(|| {
             CliError::refused(
                 Detail::NotSharded,
@@ -228,7 +236,7 @@ async fn compare_shards(routed: &Shards, global: &GlobalArgs, output: Output) ->
     Ok(warnings)
 }
 
-async fn read_shard_set(ledgers: &Ledgers, global: &GlobalArgs) -> Result<Option<ShardSet>, CliError> {
+pub(super) async fn read_shard_set(ledgers: &Ledgers, global: &GlobalArgs) -> Result<Option<ShardSet>, CliError> {
     let keys = Vec::from_iter(ledgers.known().into_iter().map(|ledger| ledger.connection_key()));
     let first = ledgers.first();
     ShardSet::read(&Session::of_ledger(first, global), &keys, first.timeout).await
@@ -266,7 +274,7 @@ async fn move_buckets(shards: &Shards, global: &GlobalArgs, output: Output) -> R
         })?;
     drop(bar);
     let (buckets, keys) = (moved.buckets, moved.keys);
-    let (json, table, _) = shard_list::describe(shards).await?;
+    let (json, table, _) = shard_list::describe(shards, output).await?;
     let moved = json!({"buckets": buckets.to_string(), "keys": keys.to_string()});
     let json = crate::output::format::with_fields(json, [("moved", moved), ("warnings", warnings.into())]);
     output.done(

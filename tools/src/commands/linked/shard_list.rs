@@ -11,15 +11,18 @@ use crate::rpc::shards::with_missing;
 
 /// Prints the shards that respond, and then fails if another does not.
 pub(super) async fn print(shards: &Shards, output: Output) -> Result<(), CliError> {
-    let (json, text, failure) = describe(shards).await?;
+    let (json, text, failure) = describe(shards, output).await?;
     output.data(&json, text)?;
     failure.map_or(Ok(()), Err)
 }
 
 /// The JSON and the text for the ledgers of the ring, and for former ones that still have buckets. Also
-/// returns the error of a shard that does not respond.
-pub(super) async fn describe(shards: &Shards) -> Result<(Value, String, Option<CliError>), CliError> {
+/// returns the error of a shard that does not respond, and warns of one that was restored.
+pub(super) async fn describe(shards: &Shards, output: Output) -> Result<(Value, String, Option<CliError>), CliError> {
     let (surveyed, ring) = (shards.survey().await, shards.ring());
+    if let Err(error) = shards.refuse_rolled_back(&surveyed).await.map_err(CliError::from) {
+        output.warn(format_args!("{}; {}", error.message, error.hint));
+    }
     let (mut states, mut missing, mut failure) = (Vec::new(), Vec::new(), None);
     for (network, state) in surveyed {
         match state {

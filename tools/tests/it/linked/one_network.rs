@@ -13,20 +13,20 @@ use crate::run::network::Network;
 use crate::run::{assert_has, text};
 
 /// A timeout for commands that wait for a stopped shard. A running one responds well within it.
-const SHORT: &str = "--timeout 4s";
+pub(super) const SHORT: &str = "--timeout 4s";
 
 /// Two running shards, and the ledger `south`, which has not been started.
-fn two_shards(options: &str) -> Network {
+pub(super) fn two_shards(options: &str) -> Network {
     let net = Network::ledgers(&["shard1", "shard2", "south"]);
     net.ok(format!("network up --shards 2 --nodes 1 --detach {options}").trim());
     net
 }
 
-fn start(net: &Network, ledger: &str) {
+pub(super) fn start(net: &Network, ledger: &str) {
     net.ok(&format!("network up --dir {ledger} --detach"));
 }
 
-fn stop(net: &Network, ledger: &str) {
+pub(super) fn stop(net: &Network, ledger: &str) {
     net.ok(&format!("network down --dir {ledger}"));
 }
 
@@ -35,7 +35,7 @@ fn id(net: &Network, ledger: &str) -> NetworkId {
 }
 
 /// A key that is on `before` among the two shards, and on `after` once `south` has been added.
-fn key(net: &Network, before: &str, after: &str) -> String {
+pub(super) fn key(net: &Network, before: &str, after: &str) -> String {
     let ring = Ring::new(vec![id(net, "shard1"), id(net, "shard2")]);
     let sets = [
         ring.buckets_of(id(net, before)),

@@ -35,7 +35,7 @@ impl DuckDb {
 
     /// The rows of a shipped query.
     #[track_caller]
-    pub(super) fn query(&mut self, name: &str, parameters: &Value) -> Vec<Value> {
+    pub(crate) fn query(&mut self, name: &str, parameters: &Value) -> Vec<Value> {
         let sql = fs::read_to_string(format!("{TOOLS}/sql/duckdb/{name}.sql")).unwrap();
         self.run(&sql, parameters)
     }

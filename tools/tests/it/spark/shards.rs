@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::harness::Session;
+use crate::linked::give_up;
 use crate::packages::source;
 use crate::parquet::shards::{DEPARTURE, check_queries, check_released_queries};
 use crate::shard_copies::stopped_ledgers;
@@ -22,4 +23,10 @@ pub(super) fn answer_as_one_ledger(session: &mut Session) {
 
     session.ask(&json!({"tables": net.path("released/east")}));
     check_released_queries(|name, args| query(session, name, args));
+
+    let (net, _) = give_up::restored();
+    net.ok("shard give-up shard1");
+    give_up::export(&net);
+    session.ask(&json!({"tables": net.path("tables")}));
+    give_up::check_queries(|name, args| query(session, name, args));
 }

@@ -1,10 +1,12 @@
 //! Chains with links, intents and shards get the verifier's verdict.
 
 use quipu_fixtures::linked::{
-    Ledger, Options, SPREAD, Simulation, carrying, decide, intent, leg, next_move, pay, shard, stored, swap, take_turn,
+    Ledger, Options, SPREAD, Simulation, carrying, decide, discard, giving_up, intent, leg, next_move, pay, shard,
+    stored, swap, take_turn,
 };
-use quipu_ledger::governance::GovernanceAction;
+use quipu_ledger::governance::{GovernanceAction, Level};
 use quipu_ledger::intent::Decision;
+use quipu_ledger::operation::Operation;
 use quipu_ledger::result::Outcome;
 use quipu_ledger::shard::{Bucket, Ring};
 use quipu_ledger::step::Step;
@@ -75,5 +77,44 @@ fn a_step_or_a_write_that_is_falsely_recorded_as_applied_is_found() {
             first.kind == "wrong_executed" && first.detail.contains(code),
             "{code}: {first:?}"
         );
+    }
+}
+
+#[test]
+fn a_give_up_has_no_findings_unless_a_discard_is_falsely_recorded_as_applied() {
+    for lie in [None, Some("out_of_turn"), Some("not_empty")] {
+        let mut ledgers = [Ledger::at_level(0, Level::APPLICATIONS)];
+        let ring = Ring::new(vec![ledgers[0].network()]);
+        shard(&mut ledgers, SPREAD, &ring, &ring);
+        let ([ledger], put, buckets) = (&mut ledgers, stored(SPREAD, "key", ""), [Bucket::of(b"key")]);
+        let request = ledger.request(
+            0,
+            GovernanceAction::GiveUp(Box::new(giving_up(ledger, SPREAD, &buckets))),
+        );
+        let (namespace, key) = (put.namespace().clone(), put.key().to_vec());
+        let delete = [
+            discard(ledger, SPREAD, &[], &buckets),
+            vec![Operation::Delete { namespace, key }],
+        ]
+        .concat();
+        let done = discard(ledger, SPREAD, &buckets, &[]);
+        assert_eq!(ledger.send(ALICE, [put]), Ok(()));
+        // The last step fails in the block of the request, and in that of the delete.
+        for (first, code) in [(request, "out_of_turn"), (delete, "not_empty")] {
+            (0..4).for_each(|_| drop(ledger.run([])));
+            ledger.chain.false_outcome = (lie == Some(code)).then_some((1, Outcome::Applied));
+            let expected = if lie == Some(code) { Ok(()) } else { Err(code) };
+            assert_eq!(ledger.run([(CAROL, first), (CAROL, done.clone())]), [Ok(()), expected]);
+            if lie == Some(code) {
+                break;
+            }
+        }
+        if let Some(code) = lie {
+            let first = &Stored::new(&mut ledger.chain).verdict().findings[0];
+            assert!(first.detail.contains(code), "{code}: {first:?}");
+        } else {
+            assert_eq!(ledger.send(CAROL, done), Ok(()));
+            assert_eq!(Stored::new(&mut ledger.chain).verdict().findings, []);
+        }
     }
 }

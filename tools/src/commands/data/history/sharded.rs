@@ -20,6 +20,8 @@ struct MergedVersion {
     /// The time of its block or, if that is pruned, of the version before it on its shard.
     time: TimeMs,
     version: Version,
+    /// Whether a move has put the key.
+    is_arrival: bool,
     row: Row,
 }
 
@@ -62,31 +64,53 @@ impl History {
     }
 
     /// The versions of all shards in order, without those that only moved the key. If a shard is missing, the put with
-    /// which the key arrived may be all that is known of a value, so `keeps_arrivals` keeps those.
+    /// which the key arrived may be all that is known of a value, so `keeps_arrivals` keeps those. They are also
+    /// kept if a restored shard has discarded the key, because it has forgotten the writes after its backup.
     async fn merge(
         &self,
         parts: &[(Ledger, Vec<VersionEntry>)],
         global: &GlobalArgs,
         (output, key): (Output, &[u8]),
-        keeps_arrivals: bool,
+        mut keeps_arrivals: bool,
     ) -> Result<Vec<MergedVersion>, CliError> {
         let mut merged = Vec::new();
         for (ledger, versions) in parts {
             let describe = |version: &VersionEntry, origin: Option<&TransactionOrigin>| {
                 let is_move = origin.is_some_and(TransactionOrigin::is_move);
-                let is_listed = !is_move || keeps_arrivals && version.value.is_some();
+                let is_discard = origin.is_some_and(TransactionOrigin::is_discard);
+                let is_listed = !is_move && !is_discard || version.value.is_some();
                 let row = is_listed.then(|| self.row(output, key, (version, origin), false, Some(&ledger.name)));
-                (origin.map(TransactionOrigin::time), version.version, row)
+                (
+                    origin.map(TransactionOrigin::time),
+                    version.version,
+                    row,
+                    is_move,
+                    is_discard,
+                )
             };
             let session = Session::of_ledger(ledger, global);
             let mut origins =
                 OriginFetcher::new(&session, ledger.timeout).sharded(vec![self.reading.namespace.clone()]);
             let mut time = TimeMs::ZERO;
-            for (known, version, row) in origins.map_versions(versions, describe).await? {
+            for (known, version, row, is_arrival, is_discard) in origins.map_versions(versions, describe).await? {
                 time = known.unwrap_or(time);
-                merged.extend(row.map(|row| MergedVersion { time, version, row }));
+                merged.extend(row.map(|row| MergedVersion {
+                    time,
+                    version,
+                    is_arrival,
+                    row,
+                }));
+                if is_discard {
+                    keeps_arrivals = true;
+                    output.warn(format_args!(
+                        "shard '{}' was restored, and has discarded its copy of the key; it lacks the writes after its \
+                         backup, and any between the restore and the discard are lost",
+                        ledger.name
+                    ));
+                }
             }
         }
+        merged.retain(|entry| keeps_arrivals || !entry.is_arrival);
         // The sort is stable, and the times on one shard never decrease.
         merged.sort_by_key(|entry| entry.time);
         Ok(merged)

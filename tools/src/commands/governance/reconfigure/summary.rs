@@ -167,6 +167,17 @@ fn action_text(action: &GovernanceAction, network: NetworkId) -> String {
                 counted(list.0.len(), "rule")
             )
         }
+        GovernanceAction::GiveUp(request) => format!(
+            "gives up {} buckets of namespace {}, and keeps {}",
+            request.buckets.len(),
+            request.namespace,
+            request
+                .before
+                .serving
+                .iter()
+                .filter(|it| !request.buckets.contains(*it))
+                .count()
+        ),
         _ => printable(&format!("performs {action:?}")),
     }
 }
@@ -219,6 +230,20 @@ impl DescribeRequest for RequestBundle {
                         .to_owned(),
                 );
             }
+            if request.level >= Level::APPLICATIONS {
+                lines.push(
+                    "update mirrors, gateways and the administrators' programs first; level 6 also adds fields to posts \
+                     and refunds, and `quipu rules check` shows the rules that could notice"
+                        .to_owned(),
+                );
+            }
+        }
+        if let Some(GovernanceAction::GiveUp(_)) = self.policy.as_ref().map(|it| &it.request.action) {
+            lines.push(
+                "the ledger deletes its keys in those buckets, and cannot check that another shard has them; approve \
+                 this only for a shard that was restored from an old copy"
+                    .to_owned(),
+            );
         }
         if let Some(GovernanceAction::AllowControls(namespace)) = self.policy.as_ref().map(|it| &it.request.action) {
             lines.push(format!(

@@ -78,6 +78,21 @@ fn member_keys(global: &GlobalArgs, identity: &IdentityArgs, dir: &Path) -> Resu
     files.map(|file| load_signer(global, file)).collect()
 }
 
+async fn unfinished_discards(shards: &ShardSet) -> Result<Vec<String>, CliError> {
+    let mut lines = Vec::new();
+    for shard in shards.responding() {
+        let (name, ledger) = (&shard.name, shard.session.unnamed_ledger(TIMEOUT));
+        for namespace in shard.parts.keys() {
+            if let count @ 1.. = ledger.buckets_to_discard(namespace).await?.len() {
+                lines.push(format!(
+                    "{name} may have stale keys in {count} given-up buckets of {namespace}"
+                ));
+            }
+        }
+    }
+    Ok(lines)
+}
+
 async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>, CliError> {
     use super::DiagnosisStatus::{Failed, Warning};
 
@@ -98,7 +113,13 @@ async fn compare(session: &Session, keys: &[SharedKey]) -> Result<Vec<Diagnosis>
         (
             Failed,
             agreement::buckets(&shards),
-            "unless buckets are moving now, a shard was restored from before a move; rebuild it from a newer copy",
+            "unless buckets are moving now, a shard was restored from before a move; rebuild it from a newer copy, \
+             or end a double claim with `quipu shard give-up`",
+        ),
+        (
+            Warning,
+            unfinished_discards(&shards).await?,
+            "repeat `quipu shard give-up`",
         ),
         (
             Warning,
