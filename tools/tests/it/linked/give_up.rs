@@ -102,7 +102,9 @@ mod full_tier {
         assert_eq!(history["entries"].column("value"), ["stale", "current"]);
         assert_has(&history["warnings"].to_string(), "was restored");
         assert_has(
-            &net.run_text("watch --once --transactions --from 1 --network shard1").expect(0).out,
+            &net.run_text("watch --once --transactions --from 1 --network shard1")
+                .expect(0)
+                .out,
             "discard stale keys",
         );
 
