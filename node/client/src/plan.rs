@@ -145,13 +145,18 @@ impl Plan {
             Step::Operation(operation) => (vec![operation.clone()], None),
             Step::Instruction(draft) => {
                 context.require_level(&draft.action).await?;
-                let mut prepared = draft.prepare(context, &instructions_of(&self.steps)).await?;
+                let earlier = instructions_of(&self.steps);
+                let mut prepared = draft.prepare(context, &earlier).await?;
                 if let Some(id) = draft.id.as_ref().filter(|_| !context.is_offline()) {
                     let assets = context.assets(&draft.namespace).await?;
                     adopt_used_form(&assets, &mut prepared, id, &BTreeMap::new()).await?;
                 }
                 context.check_namesake(draft, &prepared).await?;
-                (vec![prepared.to_put()], Some(prepared))
+                let unchanged = Box::pin(allowance::check_replaced(context, &prepared, &earlier)).await?;
+                (
+                    unchanged.into_iter().chain([prepared.to_put()]).collect(),
+                    Some(prepared),
+                )
             }
             Step::HandOver { namespace, key, to } => {
                 if let Some(client) = &context.client
@@ -172,9 +177,9 @@ impl Plan {
         Ok(())
     }
 
-    /// Makes a require part of the last step, and checks it before that step. Call [`Self::make_repeatable`] first.
+    /// Makes a require part of the last step, and checks it before that step.
     pub fn add_precondition(&mut self, require: Operation) {
-        if let Some(step) = self.steps.last_mut() {
+        if let Some(step) = self.steps.last_mut().filter(|step| !step.operations.contains(&require)) {
             step.operations.insert(0, require);
         }
     }
@@ -199,7 +204,9 @@ impl Plan {
                 prepared.instruction = stored.value;
             }
         }
-        step.operations = vec![prepared.to_put()];
+        if let Some(put) = step.operations.last_mut() {
+            *put = prepared.to_put();
+        }
         Ok(())
     }
 

@@ -183,6 +183,28 @@ async fn a_writer_refunds_and_orders_once_and_follows_the_issuer() {
         .await;
     assert_eq!(allowances.unwrap().items[0].1.left, 3);
 
+    let own = AssetAction::Allow {
+        account: account("client"),
+        spender: account("client").owner,
+        grant: Some(Grant { limit, deadline }),
+    };
+    make("own mandate", own).await;
+    let (stale, draw) = (read().await, AssetAction::Draw(payment("client", "client/b", 1)));
+    let changed = writer.instruct(&stale, name("debit"), draw.clone()).await;
+    assert!(
+        matches!(changed, Err(WriteError::Failed { detail, .. }) if detail == Some(Detail::IdUsed)),
+        "{changed:?}"
+    );
+    make("mint", AssetAction::Open(account("client/mint"))).await;
+    hand_over("client/mint").await;
+    make("savings", AssetAction::Transfer(payment("client/mint", "client", 5))).await;
+    let issue = writer.instruct(&stale, name("issue"), draw.clone()).await;
+    assert!(
+        matches!(issue, Err(WriteError::Failed { detail: None, .. })),
+        "{issue:?}"
+    );
+    make("issue", draw).await;
+
     let newest_first = StatementFilter {
         reverse: true,
         ..StatementFilter::default()

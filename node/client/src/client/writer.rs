@@ -146,6 +146,11 @@ pub(crate) fn wall_time() -> TimeMs {
     TimeMs(u64::try_from(since_epoch.as_millis()).unwrap_or_default())
 }
 
+/// Whether both instructions are draws with the same payer.
+pub(crate) fn draw_on_same_account(first: &Instruction, second: &Instruction) -> bool {
+    matches!((&first.action, &second.action), (AssetAction::Draw(a), AssetAction::Draw(b)) if a.from == b.from)
+}
+
 fn explain(reason: Reason, detail: Option<Detail>) -> String {
     match detail {
         Some(Detail::IdUsed) => format!(
@@ -238,7 +243,9 @@ impl Writer {
     /// and otherwise the signer, who can void only an expired hold. It is safe to repeat the call after any error: an
     /// id pays at most once. If the issuer has changed since `asset` was read, the call may take two transactions.
     ///
-    /// The spender of a draw is the signer, or its organisation if only that has an allowance on the account.
+    /// The spender of a draw is the signer, or its organisation if only that has an allowance on the account. An
+    /// earlier draw with the same id and payer keeps its spender. A draw on the account of `asset`'s issuer is not sent
+    /// again if the issuer's guard fails, because it would spend the former issuer's own money.
     ///
     /// # Errors
     /// [`WriteError`].
@@ -249,7 +256,8 @@ impl Writer {
         let outdated = Reason::RequirementFailed {
             operation: ISSUER_GUARD,
         };
-        if matches!(result, Err(WriteError::Failed { reason, .. }) if reason == outdated) {
+        let draws_on_issuer = matches!(&instruction.action, AssetAction::Draw(it) if it.from == *asset.issuer());
+        if !draws_on_issuer && matches!(result, Err(WriteError::Failed { reason, .. }) if reason == outdated) {
             let asset = asset.refreshed(&self.client, self.timeout).await?;
             return Box::pin(self.instruct_once(&asset, &id, &instruction)).await;
         }
@@ -339,19 +347,18 @@ impl Writer {
         let organisation = Name::new(signer.organisation.as_str()).ok().map(Owner::Organisation);
         let represented = Vec::from_iter(member.clone().into_iter().chain(organisation));
         // The choice below depends on the state, and a repeated call must find the id that the first one used.
+        let mut earlier_spender = None;
         for owner in represented.clone() {
             let id = InstructionId { owner, id: id.clone() };
-            if assets
-                .instruction(&id)
-                .await?
-                .is_some_and(|stored| stored.value == *instruction)
-            {
-                return Ok(Some(id.owner));
+            match assets.instruction(&id).await? {
+                Some(stored) if stored.value == *instruction => return Ok(Some(id.owner)),
+                Some(stored) if draw_on_same_account(&stored.value, instruction) => earlier_spender = Some(id.owner),
+                _ => {}
             }
         }
         if let AssetAction::Draw(payment) = &instruction.action {
             let spender = assets.first_spender(&payment.from, asset.name(), represented).await?;
-            return Ok(spender.or(member));
+            return Ok(earlier_spender.or(spender).or(member));
         }
         let AssetAction::Void { from, to, .. } = &instruction.action else {
             return Ok(Some(issuer.clone()));

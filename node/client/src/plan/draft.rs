@@ -17,7 +17,7 @@ use super::id_scope::{self, IdScope};
 use super::prepared::Prepared;
 use super::refund::DraftRefund;
 use super::text::read_amount;
-use crate::client::ReadOptions;
+use crate::client::{ReadOptions, draw_on_same_account};
 
 /// An instruction whose accounts and amounts are still text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -233,6 +233,14 @@ impl Draft {
             _ => *made == prepared.instruction,
         };
         let mut attempts = self.earlier_attempts(context).await?;
+        // Under the other spender's ids, a draw with a changed amount or payee would pay as well.
+        if matches!(self.action, DraftAction::Draw(_, None))
+            && let Some((id, _)) = attempts
+                .iter()
+                .find(|(_, made)| draw_on_same_account(made, &prepared.instruction))
+        {
+            prepared.id = id.clone();
+        }
         attempts.retain(|(_, made)| is_same(made));
         for (id, made) in attempts {
             if made == prepared.instruction || self.was_issue(context, &id).await? {

@@ -81,6 +81,86 @@ fn check_http(bank: &Bank, granted: &Value) {
 mod full_tier {
     use super::*;
 
+    fn granted() -> Bank {
+        let bank = Bank::open();
+        enable(&bank);
+        bank.ok(GRANT);
+        bank
+    }
+
+    const APPLY: &str = "tx apply steps.json --namespace cash --key alice.key";
+
+    #[test]
+    #[ignore = "starts a network and a gateway"]
+    fn files_and_the_gateway_refuse_to_revoke_for_a_mistyped_spender() {
+        let bank = granted();
+        let revoke = |name| json!([{"op": "revoke", "namespace": "cash", "asset": "EUR", "spender": name, "id": "x"}]);
+        bank.write("steps.json", &revoke("bbo").to_string());
+        bank.fails(6, APPLY, "bbo is not in the network");
+        let reply = bank.gateway().post("/v1/apply", &json!({"operations": revoke("bbo")}));
+        assert_eq!(reply.expect(422)["code"], "unknown_owner");
+        bank.ok("member revoke bob");
+        bank.write("steps.json", &revoke("bob").to_string());
+        for is_repeat in [false, true] {
+            assert_eq!(bank.ok(APPLY)["already"], is_repeat);
+        }
+    }
+
+    #[test]
+    #[ignore = "starts a network and a gateway"]
+    fn files_and_the_gateway_guard_the_allowance_that_a_grant_replaces() {
+        let bank = granted();
+        let grants = json!(["first", "second"].map(|id| json!({
+            "op": "allow", "namespace": "cash", "asset": "EUR", "spender": "bob",
+            "amount": 5, "deadline": "1h", "id": id,
+        })));
+        bank.write("steps.json", &grants.to_string());
+        bank.ok("asset open EUR!");
+        let gateway = bank.gateway();
+        let post = || gateway.post("/v1/apply", &json!({"operations": grants})).expect(200);
+        for (first, again) in [(bank.ok(APPLY), bank.ok(APPLY)), (post(), post())] {
+            assert_eq!(bank.first_operation(&first)["kind"], "require");
+            assert_eq!(first["id"], again["id"]);
+        }
+    }
+
+    #[test]
+    #[ignore = "starts a network"]
+    fn a_grant_is_undone_by_a_higher_one_with_the_same_deadline() {
+        let bank = granted();
+        let grant = |words| GRANT.replace("50", words).replace("30d", "2999-01-01T00:00:00Z");
+        for is_repeat in [false, true] {
+            assert_eq!(bank.ok(&grant("10 --id low"))["already"], is_repeat);
+        }
+        bank.ok(&grant("300 --id high"));
+        bank.fails(6, &grant("10 --id low"), "undone: the allowance is now 300.00 EUR");
+    }
+
+    #[test]
+    #[ignore = "starts a network"]
+    fn a_changed_draw_keeps_the_spender_of_its_id() {
+        let bank = granted();
+        bank.ok(&GRANT.replace("bob", "development"));
+        bank.ok(&draw("5 --id rent --spender development"));
+        bank.refuses(&draw("6 --id rent"), "id_used", "5.00 EUR");
+        bank.ok(&draw("7 --id rent --spender bob"));
+        for words in ["5 --id rent", "7 --id rent"] {
+            assert_eq!(bank.ok(&draw(words))["already"], true);
+        }
+        assert_eq!(bank.balance("alice"), "88.00 + 0.00");
+    }
+
+    #[test]
+    #[ignore = "starts a network"]
+    fn a_revocation_warns_while_the_organisation_may_draw() {
+        let bank = granted();
+        bank.ok(&GRANT.replace("bob", "development"));
+        assert_has(&bank.ok(REVOKE)["warnings"].to_string(), "50.00 EUR for development");
+        bank.ok(&draw("50"));
+        bank.ok(GRANT);
+        assert_eq!(bank.ok(REVOKE)["warnings"], Value::Null);
+    }
+
     #[test]
     #[ignore = "runs some forty commands"]
     fn refusals_are_explained_and_an_organisation_draws_once() {

@@ -93,7 +93,7 @@ impl UserPlan {
                 + &instructions::lines(sent, Some(status.outcome))
                 + &self.review.text;
             let (mut json, mut warnings) = (self.json(status, sent), self.plan.warnings());
-            warnings.extend(self.review.warning);
+            warnings.extend(self.review.warnings);
             if let Some(field) = self.review.field {
                 json = with_fields(json, [field]);
             }

@@ -6,7 +6,8 @@ use quipu_ledger::asset::{Account, AccountStatus, AssetAction, Grant, RecordKey}
 use quipu_ledger::codec;
 use quipu_ledger::display::short_list;
 use quipu_ledger::operation::{Condition, Operation};
-use quipu_ledger::policy::{Detail, Owner};
+use quipu_ledger::policy::{Detail, Name, Owner};
+use quipu_node::clock;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -20,7 +21,7 @@ pub(super) struct Review {
     pub(super) text: String,
     /// A further field of the JSON.
     pub(super) field: Option<(&'static str, Value)>,
-    pub(super) warning: Option<String>,
+    pub(super) warnings: Vec<String>,
     /// Requires the record that was read to be unchanged.
     precondition: Option<Operation>,
 }
@@ -46,7 +47,10 @@ impl Review {
                 spender,
                 grant,
             } => reviewer.allowance(account, spender, *grant).await?,
-            AssetAction::Close(account) => reviewer.incoming_holds(account).await?,
+            AssetAction::Close(account) => Self {
+                warnings: Vec::from_iter(reviewer.holds_warning(account).await),
+                ..Self::default()
+            },
             _ => Self::default(),
         };
         if let Some(require) = review.precondition.take() {
@@ -92,10 +96,11 @@ impl Reviewer<'_> {
                 .hint("nothing was sent; an account has only one freeze, and --replace replaces it"));
         }
         let repeats_freeze = old == new && new.is_some();
+        let warning = format!("{account} was already frozen; one unfreeze ends both freezes");
         Ok(Review {
             text: format!("\nstatus        {new_name} (was {old_name})"),
             field: Some(("previous_status", old_name.into())),
-            warning: repeats_freeze.then(|| format!("{account} was already frozen; one unfreeze ends both freezes")),
+            warnings: Vec::from_iter(repeats_freeze.then_some(warning)),
             precondition: Some(self.unchanged(&RecordKey::Status(account.clone(), asset.clone()), old)),
         })
     }
@@ -106,31 +111,68 @@ impl Reviewer<'_> {
         let old = self.assets.allowance(account, asset, spender, None).await?;
         let name = self.context.show_owner(spender);
         let old_text = old.map(|old| allowance_text(&name, old, asset, decimals));
-        // Draws lower the amount, so only the deadline tells one grant from another.
+        // Draws lower the amount, so only a higher amount or another deadline shows a later grant.
         if let Some(AssetAction::Allow { grant, .. }) = &made
-            && grant.map(|it| it.deadline) != old.map(|it| it.deadline)
+            && (grant.map(|it| it.deadline) != old.map(|it| it.deadline)
+                || old.map(|it| it.left) > grant.map(|it| it.limit.units().unsigned_abs()))
         {
             let now = old_text.as_deref().unwrap_or("revoked");
             return Err(self.undone_error(&format!("the allowance is now {now}")));
         }
         let revokes_nothing = grant.is_none() && old.is_none() && made.is_none();
-        if revokes_nothing && !spender.is_listed_in(membership) {
-            let text = format!("{name} is not in the network, and has no allowance on {account}");
-            return Err(CliError::refused(Detail::UnknownOwner, text).hint("`quipu asset balance` lists the spenders"));
+        let mut warnings = Vec::new();
+        if revokes_nothing {
+            warnings.push(format!("{name} had no allowance on the {asset} account of {account}"));
+        }
+        if grant.is_none() {
+            warnings.extend(self.organisation_warning(account, spender).await);
         }
         let json = old.map(|old| allowance_json(account, spender, old, decimals, membership));
         let key = RecordKey::Allowance(account.clone(), asset.clone(), spender.clone());
         Ok(Review {
             text: old_text.map(|old| format!("\nreplaces      {old}")).unwrap_or_default(),
             field: Some(("previous_allowance", json.into())),
-            warning: revokes_nothing.then(|| format!("{name} had no allowance on the {asset} account of {account}")),
-            // A spender could otherwise keep a revocation from succeeding, by drawing a cent at a time.
+            warnings,
+            // The planner has read the record too, but it is this reading that the command prints.
             precondition: grant.map(|_| self.unchanged(&key, old)),
         })
     }
 
-    async fn incoming_holds(&self, account: &Account) -> Result<Review, CliError> {
-        let mut holds = self.assets.holds(&ReadOptions::default()).await?.items;
+    /// Warns if `spender` is a member whose organisation may draw on `account`. A failed read stops no revocation.
+    async fn organisation_warning(&self, account: &Account, spender: &Owner) -> Option<String> {
+        let Owner::Member(_) = spender else { return None };
+        let (context, asset) = (&self.context, &self.prepared.instruction.asset);
+        let member = context
+            .membership
+            .members
+            .iter()
+            .find(|it| spender.is_represented_by(it))?;
+        let owner = Owner::Organisation(Name::new(member.organisation.as_str()).ok()?);
+        let [name, organisation] = [spender, &owner].map(|it| context.show_owner(it));
+        let shared = match self.assets.allowance(account, asset, &owner, None).await {
+            Ok(shared) => shared.filter(|it| it.left > 0 && it.deadline > clock::wall())?,
+            Err(error) => {
+                return Some(format!(
+                    "cannot check whether {name} can draw for {organisation}: {error}"
+                ));
+            }
+        };
+        let shared = allowance_text(&organisation, shared, asset, self.prepared.definition.decimals);
+        Some(format!(
+            "{name} can still draw through its organisation's allowance: {shared}"
+        ))
+    }
+
+    /// Warns of the holds that are payable to `account`. A failed read does not stop the closing.
+    async fn holds_warning(&self, account: &Account) -> Option<String> {
+        let mut holds = match self.assets.holds(&ReadOptions::default()).await {
+            Ok(holds) => holds.items,
+            Err(error) => {
+                return Some(format!(
+                    "cannot check for holds that are payable to {account}: {error}; see `quipu asset list --holds`"
+                ));
+            }
+        };
         holds.retain(|(_, hold)| hold.asset == self.prepared.instruction.asset && hold.payment.to == *account);
         let list = short_list(&holds, ", ", |(id, hold)| {
             let amount = self.prepared.money(hold.payment.amount.units());
@@ -140,10 +182,7 @@ impl Reviewer<'_> {
             "holds that are payable to {account} can no longer be posted: {list}; release them with `quipu asset \
              void`, which their payers cannot do before the deadline"
         );
-        Ok(Review {
-            warning: (!holds.is_empty()).then_some(warning),
-            ..Review::default()
-        })
+        (!holds.is_empty()).then_some(warning)
     }
 
     /// The stored action, if the command repeats one.
