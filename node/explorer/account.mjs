@@ -1,10 +1,10 @@
-/** The page of an account: its balance, its status, its open holds and its statement. */
+/** The page of an account: its balance, its status, its open holds, its allowances and its statement. */
 
 import { get, to } from "./api.js";
-import { holdTable, pageLinks, statusView } from "./asset-tables.mjs";
-import { accountRoute, address, assetRoute, decodeAddress, readPage } from "./assets-api.mjs";
+import { allowanceSection, holdTable, pageLinks, statusView } from "./asset-tables.mjs";
+import { accountRoute, address, assetRoute, decodeAddress, readAllowances, readPage } from "./assets-api.mjs";
 import { data, el, facts, number, section } from "./dom.js";
-import { amountView, assetLink } from "./instructions.mjs";
+import { amountView, assetLink, ownerLink } from "./instructions.mjs";
 import { statementSection } from "./statement.mjs";
 import { inDoubtNote } from "./steps.mjs";
 
@@ -17,23 +17,25 @@ const RESTRICTIONS = new Map([
 const STATUS_TAG = "03";
 
 /**
- * The address is `#/account/NAMESPACE/ASSET/ACCOUNT`, followed by the cursors of the statement and of the holds, and by
- * the statement's first and last day.
+ * The address is `#/account/NAMESPACE/ASSET/ACCOUNT`, followed by the cursors of the statement and of the holds, the
+ * statement's first and last day, and the cursor of the allowances.
  * @param {import("./assets.mjs").Place} place
  * @param {AbortSignal} signal
  * @param {string[]} parts
  * @returns {Promise<void>}
  */
 export async function showAccount(place, signal, ...parts) {
-  const [namespace, asset, name, after = "", holdsAfter = "", first = "", last = ""] = decodeAddress(parts, 3);
+  const [namespace, asset, name, ...rest] = decodeAddress(parts, 3);
+  const [after = "", holdsAfter = "", first = "", last = "", allowancesAfter = ""] = rest;
   const base = assetRoute({ namespace, asset });
-  const selection = { after, holdsAfter, first, last };
+  const selection = { after, holdsAfter, first, last, ...(allowancesAfter && { allowancesAfter }) };
   const here = (/** @type {Partial<typeof selection>} */ change) =>
     address("account", namespace, asset, name, ...Object.values({ ...selection, ...change }));
-  const [{ issuer }, account, holds] = await Promise.all([
+  const [{ issuer }, account, holds, allowances] = await Promise.all([
     get(base, signal),
     get(accountRoute({ namespace, asset, account: name }), signal),
     readPage(`${base}/holds`, "holds", { account: name, after: holdsAfter }, signal),
+    readAllowances({ namespace, asset }, { account: name, after: allowancesAfter }, signal),
   ]);
   const figure = (/** @type {string} */ amount) => [amountView(amount), " ", data(asset)];
   const changed = account.version.height;
@@ -48,7 +50,7 @@ export async function showAccount(place, signal, ...parts) {
       ["Status", [statusView(account.status), restrictionNote(account)]],
       ["Available", figure(account.available)],
       ["Held", figure(account.held)],
-      ["Owner", el("a", { href: address("search", account.owner) }, data(account.owner))],
+      ["Owner", ownerLink(account.owner)],
       ["Last changed in", el("a", { href: to.block(changed) }, `block ${number(changed)}`)],
     ),
     (holds.items.length > 0 || holds.next !== null || holdsAfter !== "") &&
@@ -57,6 +59,7 @@ export async function showAccount(place, signal, ...parts) {
         holdTable(holds.items, account, "Nothing on this page."),
         pageLinks(holdsAfter, holds.next, (cursor) => here({ holdsAfter: cursor })),
       ),
+    allowanceSection(allowances, account, allowancesAfter, (cursor) => here({ allowancesAfter: cursor })),
     await statementSection(account, selection, here, signal),
   );
 }

@@ -1,10 +1,10 @@
-/** The tables of assets, accounts and holds, and the links between their pages. */
+/** The tables of assets, accounts, holds and allowances, and the links between their pages. */
 
 import { now, to } from "./api.js";
-import { data, el, number, table, wholeTime } from "./dom.js";
-import { accountLink, amountView, assetLink } from "./instructions.mjs";
+import { data, el, number, section, table, wholeTime } from "./dom.js";
+import { accountLink, amountView, assetLink, ownerLink } from "./instructions.mjs";
 
-/** @import {Account, Asset, AssetName, Hold} from "./assets-api.mjs" */
+/** @import {Account, Allowance, Asset, AssetName, Hold} from "./assets-api.mjs" */
 
 const BALANCE = [
   ["Available", "number"],
@@ -82,6 +82,9 @@ export function foundAccounts({ accounts, more }) {
   ];
 }
 
+/** @type {(time: string) => unknown[]} */
+const deadlineView = (time) => [wholeTime(time), Number(time) <= now() && el("span", { class: "warn" }, " expired")];
+
 /** @type {(holds: Hold[], asset: AssetName, empty: string) => HTMLElement} */
 export function holdTable(holds, asset, empty) {
   const names = ["Id", "From", "To"].map((heading) => [heading, "text"]);
@@ -90,10 +93,30 @@ export function holdTable(holds, asset, empty) {
     accountLink(asset, hold.from),
     accountLink(asset, hold.to),
     el("a", { href: to.block(hold.version.height) }, number(hold.version.height)),
-    [wholeTime(hold.deadline), Number(hold.deadline) <= now() && el("span", { class: "warn" }, " expired")],
+    deadlineView(hold.deadline),
     amountView(hold.amount),
   ]);
   return amountTable([...names, ["Block"], ["Deadline"], ["Amount", "number"]], rows, empty);
+}
+
+/**
+ * False if there are no allowances, as in most namespaces.
+ * @param {{items: Allowance[], next: string | null}} page
+ * @param {AssetName} asset
+ * @param {string} after The cursor of this page.
+ * @param {(cursor: string) => string} addressOf
+ * @returns {HTMLElement | false}
+ */
+export function allowanceSection({ items, next }, asset, after, addressOf) {
+  if (items.length === 0 && next === null && after === "") return false;
+  const columns = [["Account", "text"], ["Spender", "text"], ["Deadline"], ["Left", "number"]];
+  const rows = items.map(({ account, spender, deadline, left }) => [
+    accountLink(asset, account),
+    ownerLink(spender),
+    deadlineView(deadline),
+    amountView(left),
+  ]);
+  return section("Allowances", amountTable(columns, rows, "Nothing on this page."), pageLinks(after, next, addressOf));
 }
 
 /**

@@ -18,6 +18,7 @@ import { Refused, get } from "./api.js";
  *   original_owner: string | null,
  * }} Posting
  * @typedef {{id: string, from: string, to: string, amount: string, deadline: string, version: {height: string}}} Hold
+ * @typedef {{account: string, spender: string, left: string, deadline: string}} Allowance
  * @typedef {{level: string, policies: Map<string, string>, sharded: string[], ruled: string[]}} Governance
  *   `ruled` has the namespaces with rules. The policies are keyed by namespace.
  */
@@ -73,17 +74,16 @@ export function decodeAddress(parts, required) {
 }
 
 /**
- * Like `get`, but returns `fallback` if the node predates the route. A proxy may pass a request to such a node during a
- * rolling upgrade, and the chain then has no policies yet.
+ * The result, or `fallback` if the node predates the route. A proxy may pass a request to such a node during a
+ * rolling upgrade, and the chain then has no such records yet.
  * @template T
- * @param {string} route
+ * @param {Promise<T>} request
  * @param {T} fallback
- * @param {AbortSignal} [signal]
  * @returns {Promise<T>}
  */
-async function getOr(route, fallback, signal) {
+async function unlessOlder(request, fallback) {
   try {
-    return await get(route, signal);
+    return await request;
   } catch (error) {
     if (error instanceof Refused && error.code === "no_route") return fallback;
     throw error;
@@ -97,8 +97,8 @@ async function getOr(route, fallback, signal) {
  */
 export async function governance(signal) {
   /** @type {{level: string, policies: {namespace: string, policy: string}[], sharded?: string[], ruled?: string[]}} */
-  const initial = { level: "0", policies: [] };
-  const { level, policies, sharded = [], ruled = [] } = await getOr(`/v1/governance?${LOCAL}`, initial, signal);
+  const found = await unlessOlder(get(`/v1/governance?${LOCAL}`, signal), { level: "0", policies: [] });
+  const { level, policies, sharded = [], ruled = [] } = found;
   return { level, sharded, ruled, policies: new Map(policies.map(({ namespace, policy }) => [namespace, policy])) };
 }
 
@@ -110,7 +110,7 @@ export async function governance(signal) {
  */
 export function findByName(name, signal) {
   const route = `/v1/assets?${LOCAL}&${new URLSearchParams({ name, limit: String(PAGE_ROWS) })}`;
-  return getOr(route, { assets: [], accounts: [], more: false }, signal);
+  return unlessOlder(get(route, signal), { assets: [], accounts: [], more: false });
 }
 
 /**
@@ -120,19 +120,32 @@ export function findByName(name, signal) {
  * @param {string} field The field of the response that holds the items.
  * @param {Record<string, string>} query Its `after` is the cursor, which is empty for the first page.
  * @param {AbortSignal} signal
- * @returns {Promise<{items: T[], next: string | null}>}
+ * @returns {Promise<{items: T[], next: string | null, response: Record<string, unknown>}>} With the last response.
  */
 export async function readPage(route, field, { after, ...filter }, signal) {
   /** @type {T[]} */
   const items = [];
   /** @type {string | null} */
   let next = after;
+  let response;
   for (let requests = 0; requests < MAX_REQUESTS && next !== null && items.length < PAGE_ROWS; requests += 1) {
     const query = new URLSearchParams({ ...filter, limit: String(PAGE_ROWS - items.length) });
     if (next) query.set("after", next);
-    const response = await get(`${route}?${query}`, signal);
+    response = await get(`${route}?${query}`, signal);
     items.push(...response[field]);
     next = response.next;
   }
-  return { items, next };
+  return { items, next, response };
+}
+
+/**
+ * One page of allowances. A node that predates the route has none.
+ * @param {AssetName} asset
+ * @param {Record<string, string>} query
+ * @param {AbortSignal} signal
+ * @returns {Promise<{items: Allowance[], next: string | null}>}
+ */
+export function readAllowances(asset, query, signal) {
+  const none = { items: [], next: null, response: {} };
+  return unlessOlder(readPage(`${assetRoute(asset)}/allowances`, "allowances", query, signal), none);
 }

@@ -1,8 +1,16 @@
-/** The list of assets, and the page of one asset with its accounts and open holds. */
+/** The list of assets, and the page of one asset with its accounts, open holds and allowances. */
 
 import { get, to } from "./api.js";
-import { accountTable, assetTable, capView, emptyText, holdTable, pageLinks } from "./asset-tables.mjs";
-import { address, assetRoute, decodeAddress, governance, readPage, segment } from "./assets-api.mjs";
+import {
+  accountTable,
+  allowanceSection,
+  assetTable,
+  capView,
+  emptyText,
+  holdTable,
+  pageLinks,
+} from "./asset-tables.mjs";
+import { address, assetRoute, decodeAddress, governance, readAllowances, readPage, segment } from "./assets-api.mjs";
 import { data, el, facts, number, section } from "./dom.js";
 import { accountLink, amountView } from "./instructions.mjs";
 
@@ -36,19 +44,23 @@ async function namespaceSection(namespace, after, signal) {
 }
 
 /**
- * The address is `#/asset/NAMESPACE/ASSET`, followed by the cursors of the accounts and of the holds.
+ * The address is `#/asset/NAMESPACE/ASSET`, followed by the cursors of the accounts, the holds and the allowances.
  * @param {Place} place
  * @param {AbortSignal} signal
  * @param {string[]} parts
  * @returns {Promise<void>}
  */
 export async function showAsset(place, signal, ...parts) {
-  const [namespace, name, accountsAfter = "", holdsAfter = ""] = decodeAddress(parts, 2);
+  const [namespace, name, accountsAfter = "", holdsAfter = "", allowancesAfter = ""] = decodeAddress(parts, 2);
+  const cursors = { accountsAfter, holdsAfter, allowancesAfter };
+  const turn = (/** @type {keyof typeof cursors} */ list) => (/** @type {string} */ cursor) =>
+    address("asset", namespace, name, ...Object.values({ ...cursors, [list]: cursor }));
   const route = assetRoute({ namespace, asset: name });
-  const [asset, accounts, holds] = await Promise.all([
+  const [asset, accounts, holds, allowances] = await Promise.all([
     get(route, signal),
     readPage(`${route}/accounts`, "accounts", { after: accountsAfter }, signal),
     readPage(`${route}/holds`, "holds", { after: holdsAfter }, signal),
+    readAllowances({ namespace, asset: name }, { after: allowancesAfter }, signal),
   ]);
   const controls = asset.controls
     ? "allowed: the issuer can freeze accounts and order transfers from them"
@@ -69,12 +81,13 @@ export async function showAsset(place, signal, ...parts) {
     section(
       "Accounts",
       accountTable(accounts.items, asset, "Nothing on this page."),
-      pageLinks(accountsAfter, accounts.next, (cursor) => address("asset", namespace, name, cursor, holdsAfter)),
+      pageLinks(accountsAfter, accounts.next, turn("accountsAfter")),
     ),
     section(
       "Open holds",
       holdTable(holds.items, asset, emptyText(holdsAfter, holds.next, "There are no open holds.")),
-      pageLinks(holdsAfter, holds.next, (cursor) => address("asset", namespace, name, accountsAfter, cursor)),
+      pageLinks(holdsAfter, holds.next, turn("holdsAfter")),
     ),
+    allowanceSection(allowances, asset, allowancesAfter, turn("allowancesAfter")),
   );
 }

@@ -11,7 +11,7 @@ import { operationSummary } from "./provenance.js";
  * @typedef {AssetName & {
  *   kind: string, account: string, from: string, to: string, amount: string | null, units: string, hold: string,
  *   deadline: string, decimals: string | null, issuer: string | null, cap: string | null, status?: string,
- *   original?: string, original_owner?: string,
+ *   original?: string, original_owner?: string, spender?: string,
  * }} Instruction
  * @typedef {Instruction & {operation: string, owner: string, id: string}} SentInstruction
  * @typedef {import("./provenance.js").Operation} Operation
@@ -43,6 +43,9 @@ export const assetLink = ({ namespace, asset }) => el("a", { href: address("asse
 export const accountLink = ({ namespace, asset }, account) =>
   el("a", { href: address("account", namespace, asset, account) }, data(account));
 
+/** @type {(owner: string) => HTMLElement} */
+export const ownerLink = (owner) => el("a", { href: address("search", owner) }, data(owner));
+
 /** @type {(asset: AssetName, owner: string, id: string, label?: string) => HTMLElement} */
 export const instructionLink = ({ namespace }, owner, id, label) =>
   el("a", { href: address("instruction", namespace, owner, id) }, label ?? data(id));
@@ -53,12 +56,13 @@ export const instructionLink = ({ namespace }, owner, id, label) =>
  * @returns {unknown[]}
  */
 export function instructionWords(instruction) {
-  const { kind, account, from, to, amount, units, hold, deadline, decimals, issuer, cap } = instruction;
+  const { kind, account, from, to, amount, units, hold, deadline, decimals, issuer, cap, spender = "" } = instruction;
   const asset = assetLink(instruction);
   const parties = () => [" from ", accountLink(instruction, from), " to ", accountLink(instruction, to)];
   const sum = () => (amount === null ? [amountView(units), " of the smallest unit of "] : [amountView(amount), " "]);
   const payment = () => [...sum(), asset, ...parties()];
   const subject = () => ["the account ", accountLink(instruction, account), " in ", asset];
+  const allowed = () => [asset, " for ", ownerLink(spender), " on the account ", accountLink(instruction, account)];
   switch (kind) {
     case "define": {
       const limit = cap === null ? [] : [" and a cap of ", amountView(cap)];
@@ -68,6 +72,7 @@ export function instructionWords(instruction) {
     case "open":
       return ["opening of ", ...subject()];
     case "transfer":
+      if (spender) return ["payment of ", ...payment(), ", drawn by ", ownerLink(spender)];
       return [from === issuer ? "issue of " : "payment of ", ...payment()];
     case "hold":
       return ["hold of ", ...payment(), " until ", wholeTime(deadline)];
@@ -95,6 +100,10 @@ export function instructionWords(instruction) {
       const issuers = [accountLink(instruction, to), " to ", accountLink(instruction, from)];
       return ["change of the issuer from ", ...issuers, ", with ", ...(units ? sum() : ["no "]), asset, " issued"];
     }
+    case "allow":
+      return ["allowance of ", ...sum(), ...allowed(), " until ", wholeTime(deadline)];
+    case "revoke":
+      return ["revocation of the allowance in ", ...allowed()];
     default:
       return [`${kind} in `, asset];
   }

@@ -3,7 +3,7 @@
 import { find, get, network } from "./api.js";
 import { statusView } from "./asset-tables.mjs";
 import { LOCAL, assetRoute, governance, instructionRoute } from "./assets-api.mjs";
-import { data, el, plural } from "./dom.js";
+import { data, el, plural, wholeTime } from "./dom.js";
 import { accountLink, amountView, assetLink, instructionLink, instructionWords } from "./instructions.mjs";
 import { PrivateValues } from "./private.mjs";
 import { decode, formatUnits, ownerText } from "./records.mjs";
@@ -24,6 +24,7 @@ const COMPANIONS = new Map([
 const ABSENCES = new Map([
   ["status", "the account is active"],
   ["nominee", "there is no nominee"],
+  ["allowance", "there is no allowance"],
 ]);
 
 /** @type {(...parts: unknown[]) => HTMLElement} */
@@ -162,8 +163,9 @@ export class Interpreter {
   }
 
   /** @type {(name: Fields) => HTMLElement} */
-  #keyWords({ kind, asset, account, owner, id }) {
-    const prefix = { openHold: "hold ", refunded: "refunds of ", status: "status of the " }[kind ?? ""];
+  #keyWords({ kind, asset, account, owner, id, spender }) {
+    const allowance = spender && ["allowance for ", data(ownerText(spender, this.#membership)), " on the "];
+    const prefix = { allowance, openHold: "hold ", refunded: "refunds of ", status: "status of the " }[kind ?? ""];
     if (owner) return words(prefix, data(id), " of ", data(ownerText(owner, this.#membership)));
     if (account) return words(prefix, "account ", data(this.#accountText(account)), " in ", data(asset));
     return words(kind === "definition" ? "asset " : `${kind} of `, data(asset));
@@ -195,13 +197,22 @@ export class Interpreter {
       if (free === null || reserved === null) return undefined;
       return words(accountLink(name, account), ": ", amountView(free), " available, ", amountView(reserved), " held");
     }
+    if (kind === "allowance") {
+      const left = format(units);
+      if (left === null) return undefined;
+      return words(accountLink(name, account), ": ", amountView(left), " left until ", wholeTime(deadline));
+    }
     // After a take-over, the current issuer does not tell which of the earlier transfers were issues.
     const issuer = definition && !definition.issuer_record ? definition.issuer : null;
     const figures = { units, amount: format(units), cap: format(cap), decimals, issuer };
     const { original } = fields;
     const owner = original?.owner && ownerText(original.owner, this.#membership);
     const refund = { original: original?.id, original_owner: owner };
-    return words(instructionWords({ ...name, ...figures, ...refund, kind, account, from, to, hold, deadline, status }));
+    // As in the HTTP API, a draw is a transfer with a spender, who is the owner of its id.
+    const [action, spender] = kind === "draw" ? ["transfer", fields.owner] : [kind, fields.spender];
+    const parties = { account, from, to, spender: spender && ownerText(spender, this.#membership) };
+    const terms = { kind: action, hold, deadline, status };
+    return words(instructionWords({ ...name, ...figures, ...refund, ...parties, ...terms }));
   }
 
   /**

@@ -16,6 +16,7 @@ const HEADINGS = new Map([
   ["post", "Payment"],
   ["order", "Payment"],
   ["refund", "Refund"],
+  ["allow", "Allowance"],
 ]);
 /** A longer list of instructions would push the time, the reference and the outcome off the screen. */
 const MAX_LEADING = 3;

@@ -1,6 +1,6 @@
 /**
- * Decodes the keys and values of assets namespaces and of companions, and lists of rules, by sections 21, 25 and 26 of
- * `ledger/FORMAT.md`. The routes for keys, histories and operations return them as bytes.
+ * Decodes the keys and values of assets namespaces and of companions, and lists of rules, by sections 21, 25, 26 and 30
+ * of `ledger/FORMAT.md`. The routes for keys, histories and operations return them as bytes.
  */
 
 import { fromHex } from "./proof.js";
@@ -15,7 +15,7 @@ import { Source } from "./signed.js";
  * @typedef {{
  *   kind?: string, asset?: string, owner?: Owner, id?: string, hold?: string, account?: Account, from?: Account,
  *   to?: Account, units?: string, deadline?: string, decimals?: string, cap?: string | null, available?: string,
- *   held?: string, status?: string, original?: Fields, namespace?: string, rules?: Rule[],
+ *   held?: string, status?: string, original?: Fields, namespace?: string, rules?: Rule[], spender?: Owner,
  * }} Fields The fields of a key or a value. Its type decides which of them it has.
  */
 
@@ -26,6 +26,8 @@ const STATUSES = ["debits_frozen", "frozen", "closed"].map((status) => () => sta
 /** The tags of the governance actions. */
 const [ALLOW_CONTROLS, SET_RULES] = ["6", "7"];
 const MAX_RULES = 64;
+/** What a rule can apply to, in the order of the bits. */
+const TRIGGERS = ["create", "update", "delete", "claim", "hand-over", "transaction", "allow"];
 
 /** @type {<T>(source: Source, ...variants: (() => T)[]) => T} */
 function variant(source, ...variants) {
@@ -102,12 +104,22 @@ const takeOver = (source) => ({
 });
 
 /** @type {(source: Source) => Fields} */
+function allow(source) {
+  const parties = { account: account(source), spender: owner(source) };
+  const grant = optional(source, allowance);
+  return { kind: grant ? "allow" : "revoke", ...parties, ...grant };
+}
+
+/** @type {(source: Source) => Fields} */
+const allowance = (source) => ({ units: amount(source), deadline: source.number() });
+
+/** @type {(source: Source) => Fields} */
 function rules(source) {
   const length = Number(source.number());
   if (length > MAX_RULES) throw new Error("A list has too many rules.");
   const rule = () => {
     const [label, prefix, [bits]] = [name(source), source.data(), source.take(1)];
-    const on = ["create", "update", "delete"].filter((_, index) => bits & (1 << index));
+    const on = TRIGGERS.filter((_, index) => bits & (1 << index));
     return { name: label, prefix, on, check: source.data(), message: source.data() };
   };
   return { rules: Array.from({ length }, rule) };
@@ -151,6 +163,8 @@ const READERS = {
       () => ({ kind: "refund", original: instructionId(source), ...payment(source) }),
       () => ({ kind: "nominate", account: optional(source, account) ?? undefined }),
       () => takeOver(source),
+      () => allow(source),
+      () => ({ kind: "draw", ...payment(source) }),
     ),
   }),
   recordKey: (source) =>
@@ -163,6 +177,7 @@ const READERS = {
       () => ({ kind: "issuer", asset: name(source) }),
       () => ({ kind: "nominee", asset: name(source) }),
       () => ({ kind: "refunded", ...instructionId(source) }),
+      () => ({ kind: "allowance", account: account(source), asset: name(source), spender: owner(source) }),
     ),
   definition,
   balance: (source) => ({
@@ -176,6 +191,7 @@ const READERS = {
   issuer: (source) => ({ account: account(source) }),
   nominee: (source) => ({ account: account(source) }),
   refunded: (source) => ({ units: amount(source) }),
+  allowance,
   request,
   rules,
 };

@@ -41,11 +41,17 @@ export async function showRules(place, signal, ...parts) {
  */
 const rulesBefore = (namespace, height) => address("rules", namespace, String(BigInt(height) - 1n));
 
+/** @type {(on: string[], prefix: Rule["prefix"]) => unknown[]} */
+function keysWords(on, prefix) {
+  const keys = prefix !== "" && ["keys that begin with ", data(prefix)];
+  if (on.includes("transaction")) return [", if it writes ", keys || "any key"];
+  return on.join() === "allow" ? [", which grants an allowance"] : [" of ", keys || "every key"];
+}
+
 /** @type {(rules: Rule[]) => HTMLElement} */
 export function ruleList(rules) {
   const items = rules.map(({ name, prefix, on, check, message }) => {
-    const keys = prefix === "" ? "every key" : ["keys that begin with ", data(prefix)];
-    const scope = el("span", { class: "quiet" }, ` on ${on.join(", ")} of `, keys);
+    const scope = el("span", { class: "quiet" }, ` on ${on.join(", ")}`, keysWords(on, prefix));
     const source = el("pre", {}, data(check, { lines: true }));
     return el("li", {}, el("div", {}, el("strong", {}, data(name)), scope), el("div", {}, data(message)), source);
   });

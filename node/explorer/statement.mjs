@@ -1,9 +1,9 @@
-/** The statement on an account's page: its period, its postings from the newest on, and its download. */
+/** The statement on an account's page: its period, balances, postings from the newest on, and download. */
 
 import { Refused, to } from "./api.js";
 import { amountTable, emptyText, pageLinks } from "./asset-tables.mjs";
 import { accountRoute, isUnknownParameter, readPage } from "./assets-api.mjs";
-import { data, el, plural, section, utcTime } from "./dom.js";
+import { data, el, facts, plural, section, utcTime } from "./dom.js";
 import { accountLink, amountView, instructionLink } from "./instructions.mjs";
 import { statementCsv } from "./statement-csv.mjs";
 
@@ -42,12 +42,16 @@ export async function statementSection(account, selection, addressOf, signal) {
     const isReverse = after === "" || after.startsWith(BEFORE);
     const [prefix, order, onward] = isReverse ? [BEFORE, "Newest", "Earlier"] : ["", "Oldest", "Later"];
     const query = { ...timeFilter(selection), after: after.replace(BEFORE, ""), reverse: String(isReverse) };
-    const { items, next } = await readPage(`${accountRoute(account)}/statement`, "postings", query, signal);
+    const { items, next, response } = await readPage(`${accountRoute(account)}/statement`, "postings", query, signal);
     const rows = items.map((posting) => postingRow(posting, account));
     const none = first || last ? "This account has no postings in this period." : "This account has no postings yet.";
     return section(
       "Statement",
       form,
+      facts(
+        ["Opening balance", balanceView(response.opening_balance, account)],
+        ["Closing balance", balanceView(response.closing_balance, account)],
+      ),
       amountTable(COLUMNS, rows, emptyText(after, next, none)),
       pageLinks(after, next && prefix + next, (after) => addressOf({ after }), ["Newest", `${onward} postings`]),
       rows.length > 0 && el("p", { class: "quiet note" }, `${order} first. The balance includes held amounts.`),
@@ -57,6 +61,15 @@ export async function statementSection(account, selection, addressOf, signal) {
     if (!(error instanceof Refused) || (error.status !== 400 && error.code !== "not_known_here")) throw error;
     return section("Statement", form, el("p", { class: "alarm" }, problemText(error)));
   }
+}
+
+/**
+ * An older node reports no balance, and neither does one that lacks the history.
+ * @type {(balance: unknown, account: Account) => unknown}
+ */
+function balanceView(balance, { asset }) {
+  if (typeof balance !== "string") return el("span", { class: "quiet" }, "unknown to this node");
+  return [amountView(balance), " ", data(asset)];
 }
 
 /** @type {(error: unknown) => string} */

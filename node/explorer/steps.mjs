@@ -31,6 +31,7 @@ function stepWords({ kind, intent, decision, refusal, ledger, namespace }) {
     ship: () => [`ship keys of ${namespace} to `, ...other()],
     receive: () => [`receive part of a move of ${namespace} from `, ...other()],
     close: () => [`close the move of ${namespace} to `, ...other()],
+    discard: () => [`discard stale keys of ${namespace}, whose buckets this shard has given up`],
   };
   return wordings[kind]?.() ?? [`step ${kind}`];
 }

@@ -1,18 +1,18 @@
 /**
- * Statements, refunds, freezes and new issuers in the explorer. It uses the first shard of QUIPU_SHARDS, because
- * `policies.test.js` needs the other network at level 1. See that file for the other variables.
+ * Statements, refunds, freezes, new issuers and allowances in the explorer. It uses the first shard of QUIPU_SHARDS,
+ * because `policies.test.js` needs the other network at level 1. See that file for the other variables.
  */
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { mkdirSync, readFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import test, { after, before } from "node:test";
 
 import { browse } from "./browser.js";
 import { instructionsOf } from "./instructions.js";
 import { click, follow, main, openPage, path, rows, texts, visit } from "./pages.js";
-import { Client, readKey } from "../../clients/typescript/dist/index.js";
+import { Asset, Client, readKey, submitInstructions } from "../../clients/typescript/dist/index.js";
 
 const { QUIPU_SHARDS, QUIPU_CLI, QUIPU_CHROMIUM, QUIPU_SCREENSHOTS } = process.env;
 const ACCOUNTS = ["mint", "ann", "shop", "bank", "old", "busy"].map((label) => `client/${label}`);
@@ -34,6 +34,7 @@ const BUSY_POSTINGS = 103;
 
 let browser;
 let page;
+let client;
 /** The address of each transaction's page. */
 const sent = {};
 
@@ -44,7 +45,7 @@ function quipu(...words) {
 
 async function writeLedger(node) {
   quipu("namespace", "add", "bank", "--policy", "assets", "--controls", "--writers", "everyone");
-  const client = new Client(node, { key: readKey(readFileSync(join(QUIPU_SHARDS, "client.key"), "utf8")) });
+  client = new Client(node, { key: readKey(readFileSync(join(QUIPU_SHARDS, "client.key"), "utf8")) });
   const send = async (memo, ...operations) => {
     const { id } = await client.submit([...chf.guards, ...operations], { memo });
     return `/transaction/${id}`;
@@ -121,15 +122,16 @@ test("a period has whole days in UTC, and applies to later pages and to the down
   const [first, last] = [times.at(-1), times[0]].map((time) => time.slice(0, 10));
   const shift = (day, days) => new Date(Date.parse(day) + days * 86_400_000).toISOString().slice(0, 10);
   const periods = [
-    [first, last, 5],
-    [shift(last, 1), "", 0],
-    ["", shift(first, -1), 0],
+    [first, last, 5, "0.00 CHF", "86.00 CHF"],
+    [shift(last, 1), "", 0, "86.00 CHF", "86.00 CHF"],
+    ["", shift(first, -1), 0, "0.00 CHF", "0.00 CHF"],
   ];
-  for (const [from, to, count] of periods) {
+  for (const [from, to, count, ...balances] of periods) {
     await page.getByLabel("From", { exact: true }).fill(from);
     await page.getByLabel("To", { exact: true }).fill(to);
     await follow(() => press("Show"));
     assert.equal((await rows("Statement")).length, count);
+    assert.deepEqual([await fact("Opening balance"), await fact("Closing balance")], balances);
     assert.equal((await download()).trim().split("\n").length, 1 + count);
   }
   await visit(account(BUSY, "", "", first, last));
@@ -146,6 +148,7 @@ test("a saved link with a plain cursor still leads to the postings after it", as
   for (const [link, balance] of Object.entries({ Later: "0.51", Newest: "1.03", Earlier: "0.53" })) {
     await turn(link);
     assert.equal((await rows("Statement"))[0].at(-1), balance, link);
+    assert.equal(await fact("Closing balance"), "1.03 CHF");
   }
 });
 
@@ -161,8 +164,7 @@ test("the download has every page or none, equals the CLI's, and has no formula"
   assert.equal(csv.match(/,transfer,'-\d+,/g).length, BUSY_POSTINGS);
   for (const [, cell] of CELLS) assert(csv.includes(`,${cell},\n`), cell);
   const printed = quipu("asset", "statement", BUSY, "--asset", "CHF", "--namespace", "bank", "--csv");
-  // The CLI drops the trailing zeros of a time.
-  assert.equal(csv, `\uFEFF${printed.replace(/^\d[^,]+/gm, (time) => new Date(time).toISOString())}`);
+  assert.equal(csv, `\uFEFF${printed}`);
   failures = [null, { status: 404, json: { code: "not_known_here" } }];
   await press("Download CSV");
   await page.getByText("Nothing was downloaded. This node lacks").waitFor();
@@ -245,12 +247,82 @@ test("a long history opens at its newest page, and pages in both directions", as
   assert.deepEqual(await balances(), pages.Oldest);
 });
 
+const RULES = `
+rule.approve = { on = ["allow"], check = "true", message = "-" }
+rule.whole = { on = ["transaction"], prefix = "a", check = "true", message = "-" }
+rule.owners = { on = ["claim", "hand-over"], check = "true", message = "-" }`;
+const [DEADLINE, UNTIL] = [Date.UTC(2100, 0), "2100-01-01 00:00:00.000 UTC"];
+
+test("rules of level 6 read the same from the node's JSON and from their bytes", async () => {
+  writeFileSync(join(QUIPU_SHARDS, "bank.toml"), RULES);
+  quipu("rules", "set", join(QUIPU_SHARDS, "bank.toml"), "--namespace", "bank");
+  for (const address of ["/rules/bank", "/key/quipu.system/rules%2Fbank"]) {
+    await visit(address);
+    assert.deepEqual(await texts(".rules .quiet"), [
+      " on allow, which grants an allowance",
+      " on transaction, if it writes keys that begin with a",
+      " on claim, hand-over of every key",
+    ]);
+  }
+});
+
+test("allowances and draws are put into words, and listed page by page", async () => {
+  const usd = new Asset(client, "bank", "USD").operations;
+  const allow = (account, spender = "client") =>
+    usd.allow("30", { account, spender, deadline: DEADLINE, id: account + spender });
+  const send = async (...parts) => `/transaction/${(await submitInstructions(client, await Promise.all(parts))).id}`;
+  await send(await usd.define({ decimals: 2, issuer: MINT }), usd.open(SHOP), allow(SHOP, "development"));
+  const draw = usd.draw("12.50", { payer: MINT, payee: SHOP, id: "debit" });
+  sent.drawn = await send(allow(MINT), draw, usd.revoke("development", { account: SHOP }));
+  await visit(sent.drawn);
+  const words = [
+    `allowance of 30.00 USD for client on the account ${MINT} until ${UNTIL}`,
+    `payment of 12.50 USD from ${MINT} to ${SHOP}, drawn by client`,
+    `revocation of the allowance in USD for development on the account ${SHOP}`,
+  ];
+  assert.deepEqual(await texts(".instruction"), words.map((line) => `${line} (bank)`));
+  assert.deepEqual(await texts(".stored > p"), words);
+  await send(usd.refund("debit", { owner: "client", amount: "2", id: "debit-back" }));
+  await click("debit");
+  assert.match(await main(), /2\.00 of 12\.50 USD has been refunded/);
+  await visit("/keys/bank.balance");
+  const records = Object.fromEntries(await rows());
+  assert.equal(records[`allowance for client on the account ${MINT} in USD`], `${MINT}: 17.50 left until ${UNTIL}`);
+
+  const others = Array.from({ length: 50 }, (_, n) => `client/${n}`);
+  await send(...others.flatMap((name) => [usd.open(name), allow(name)]));
+  const listed = [[MINT, "client", UNTIL, "17.50"]];
+  await visit("/asset/bank/USD");
+  assert.equal((await rows("Allowances")).length, others.length);
+  await follow(() => page.locator("a[rel=next]").last().click());
+  assert.deepEqual(await rows("Allowances"), listed);
+  await click(MINT);
+  assert.deepEqual(await rows("Allowances"), listed);
+});
+
+test("an account's page works with a node that reports neither allowances nor a statement's balances", async (t) => {
+  await intercept(t, "**/allowances?*", (route) => route.fulfill({ status: 404, json: { code: "no_route" } }));
+  const json = { postings: [], next: null, opening_balance: null };
+  await intercept(t, "**/statement?*", (route) => route.fulfill({ json }));
+  await visit(account(ANN));
+  assert.match(await main(), /86\.00 CHF.*Opening balanceunknown to this nodeClosing balanceunknown to this node/);
+});
+
+test("a discard is put into words", async () => {
+  const step = { kind: "discard", namespace: "default" };
+  const addStep = async (route) => route.fulfill({ json: { ...(await (await route.fetch()).json()), step } });
+  await page.route("**/v1/transactions/*", addStep, { times: 1 });
+  await visit(sent.guarded);
+  assert.deepEqual(await texts(".step"), ["discard stale keys of default, whose buckets this shard has given up"]);
+});
+
 test("screenshots", { skip: !QUIPU_SCREENSHOTS }, async () => {
   const pages = {
     ...sent,
     statement: account(ANN, "", "", "2020-01-01"),
     instruction: "/instruction/bank/client/invoice-17",
     asset: "/asset/bank/CHF",
+    allowances: path("account", "bank", "USD", MINT),
     records: "/keys/bank.balance",
   };
   mkdirSync(QUIPU_SCREENSHOTS, { recursive: true });
