@@ -126,9 +126,9 @@ class Failed(Error):
             if instruction["operation"] == index:
                 where = f" at operation {index}, {instruction['text']}"
         self.rule = result.get("rule")
-        cause = _describe_rule(self.rule) if self.rule else self.detail_message
-        why = f": {cause}" if cause else ""
-        super().__init__(f"transaction {result['id']} had no effect: {result['reason']}{where}{why}")
+        outcome = f"transaction {result['id']} had no effect: {result['reason']}{where}"
+        why = f": {self.detail_message}" if self.detail_message else ""
+        super().__init__(_describe_rule(self.rule, outcome) if self.rule else outcome + why)
 
 
 class NotSent(Error):
@@ -445,11 +445,10 @@ def _describe(operation: Any) -> str:
     return f"{text}: version {wanted[0]}.{wanted[1]}" if condition == "version" else f"{text}: {condition}"
 
 
-def _describe_rule(rule: Mapping[str, Any]) -> str:
-    """Names a rule with its message, in which control characters are escaped."""
+def _describe_rule(rule: Mapping[str, Any], outcome: str) -> str:
+    """The rule's message, followed by its name and the `outcome`. Control characters are escaped."""
     namespace = f" of namespace {rule['namespace']}" if rule.get("namespace") else ""
-    message = f": {rule['message']}" if rule.get("message") else ""
-    text = f"rule '{rule['name']}'{namespace}{message}"
+    text = f"{rule.get('message') or 'refused'} (rule '{rule['name']}'{namespace}; {outcome})"
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
 
 
@@ -963,7 +962,8 @@ class Client:
                 self._read_expiry_basis()
                 self._refuse_plain_values(operations, is_offline=self._listed is None)
             # A caller that does not wait would never learn of new rules from a failure.
-            reads = self._missing_reads(operations) if self._may_read(operations, is_blind=wait == "none") else []
+            may_read = self._may_read(operations, is_blind=wait == "none")
+            reads = self._missing_reads(operations, memo) if may_read else []
             if previous and previous.detail == "undeclared_read" and reads == previous_reads:
                 raise previous  # the key cannot be declared, for example because it is empty
             try:
@@ -984,12 +984,12 @@ class Client:
                 if result["status"] == "applied":
                     return result
 
-    def declare_reads(self, *operations: Any) -> list[Any]:
+    def declare_reads(self, *operations: Any, memo: str | bytes = b"") -> list[Any]:
         """The operations, followed by a `require` for each other key that rules read on the current state. Pass them to
-        `sign`; `submit` does this by itself."""
+        `sign`, with the same `memo`; `submit` does this by itself."""
         given = _flattened(operations)
         self._refuse_plain_values(given)
-        return given + self._missing_reads(given)
+        return given + self._missing_reads(given, memo)
 
     def _refuse_plain_values(self, operations: list[Any], *, is_offline: bool = False) -> None:
         """Raises `Refused` for a plain value in a private namespace, because a transaction that its rules refuse stays
@@ -1017,11 +1017,15 @@ class Client:
             if is_private is not None:
                 self._ordinary |= {name}
 
-    def _missing_reads(self, operations: list[Any]) -> list[Any]:
+    def _missing_reads(self, operations: list[Any], memo: str | bytes = b"") -> list[Any]:
         request = {"sender": public_key(self.key), "operations": [*map(_operation_json, operations)]}
+        if memo:
+            request["memo"] = {"hex": as_bytes(memo, "a memo").hex()}
         try:
             reads = self.ask(_TRY_RULES, json.dumps(request).encode())["reads"]
         except Refused as refused:
+            if memo and refused.code == "invalid_request":
+                return self._missing_reads(operations)  # a node without level 6 refuses the field
             # An older node has no rules. The other causes are better explained by the refusal of the transaction.
             if refused.code in ("no_route", "unknown_member", "invalid_request", "too_large"):
                 return []
@@ -1032,6 +1036,7 @@ class Client:
         """Whether the operations write in a namespace whose rules are known to read other keys. An outdated yes is
         checked again, and an outdated no only if `is_blind`."""
         written = {namespace for kind, (namespace, *_) in operations if kind != "require"}
+        written |= {name.removesuffix(".owner") for name in written}  # rules also check claims and hand-overs
         if (is_blind or written & self._reading) and time.monotonic() > self._reading_until:
             self.probe_lifetime()
             self._reading_until = time.monotonic() + _RULES_MAX_AGE  # also if no node has responded

@@ -30,8 +30,8 @@ def bank(name, issuer="mint"):
 
 class Encodings(unittest.TestCase):
     def test_the_words_for_instructions_are_those_of_the_vectors(self):
-        vectors = json.loads((Path(__file__).resolve().parents[3] / "ledger/vectors-level-4.json").read_text())
-        for reading in vectors["readings"]:
+        files = [Path(__file__).resolve().parents[3] / f"ledger/vectors-level-{level}.json" for level in (4, 6)]
+        for reading in (reading for file in files for reading in json.loads(file.read_text())["readings"]):
             operations = [verify.decode(verify.Operation, bytes.fromhex(data)) for data in reading["operations"]]
             self.assertEqual([found["text"] for found in assets.instructions_in(operations)], reading["words"])
 

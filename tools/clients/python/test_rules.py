@@ -65,7 +65,7 @@ class Rules(unittest.TestCase):
     def test_the_example_rules_accept_and_refuse(self):
         failed = pickle.loads(pickle.dumps(self.refused("order-exists", self.client.submit, shipment(1, "none"))))
         self.assertEqual(failed.rule, {"namespace": "trade", "name": "order-exists", "message": NO_ORDER})
-        self.assertIn(f"rule 'order-exists' of namespace trade: {NO_ORDER}", str(failed))
+        self.assertRegex(str(failed), rf"^{NO_ORDER} \(rule 'order-exists' of namespace trade; transaction .*no effect")
         self.refused("booked-first", self.ben.submit, shipment(1), wait="certified")
         self.assertEqual([done["status"] for done in self.client.submit_many(map(shipment, [1, 2]))], ["applied"] * 2)
         self.refused("next-status", self.client.submit, shipment(1, status="in-transit"))
@@ -104,6 +104,10 @@ class Rules(unittest.TestCase):
         self.assertEqual(self.behind({"/try": refuse(404, "no_route")}).declare_reads(put), [put])
         self.assertRaises(quipu.BadResponse, self.behind({"/try": claim(reads=[{}])}).submit, put)
 
+    def test_reads_are_declared_by_a_node_that_refuses_the_memo(self):
+        self.behind({"/try": refuse(400, "invalid_request")}).submit(shipment("memo"), memo="urgent")
+        self.assertEqual(["memo" in json.loads(body) for body in self.gateway.signed[:-1]], [True, False])
+
     def test_a_changed_read_is_declared_again_but_not_for_ever(self):
         def create_order(data):
             self.client.submit(quipu.put("py-late", "{}", "orders"))
@@ -136,7 +140,9 @@ class Rules(unittest.TestCase):
         asset.open("client/till")
         self.assertEqual([asset.issue(5, payee="client/till", id="py")["repeated"] for _ in range(2)], [False, True])
         failed = self.refused("limit", asset.hold, "5.01", payee="client/till", id="py-more", deadline=2**52)
-        self.assertEqual((failed.rule["message"], str(failed)[-15:]), ("Too much.\u202e", r"Too much.\u202e"))
+        self.assertEqual((failed.rule["message"], str(failed)[:15]), ("Too much.\u202e", r"Too much.\u202e"))
+        with self.assertRaisesRegex(quipu.Failed, "needs protocol level 6"):
+            asset.allow(1, spender="ben", deadline=2**52, id="py-early")
 
     def test_shards_and_intents(self):
         router = Shards(self.client)
@@ -146,7 +152,8 @@ class Rules(unittest.TestCase):
             return [shipment(order + name, order + suffix, namespace="default") for order in orders]
 
         aborted = self.refused("order-exists", router.apply, book("a"))
-        self.assertIn(f"aborted, and had no effect: rule 'order-exists' of namespace default: {NO_ORDER}", str(aborted))
+        outcome = f"intent {aborted.intent} was aborted, and had no effect"
+        self.assertEqual(str(aborted), f"{NO_ORDER} (rule 'order-exists' of namespace default; {outcome})")
         self.refused("order-exists", router.apply, book("a")[1])
         for order in orders:
             router.put(order, "{}")

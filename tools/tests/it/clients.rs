@@ -244,22 +244,38 @@ message = "Too much.\u202e"
 END
     quipu rules set limit.toml --namespace cash --this-shard"#;
 
+/// Turns on allowances in `cash`. In the owned `plots`, the memo of a claim or a hand-over must name a key of `orders`.
+const SET_LEVEL_6_RULES: &str = r#"
+    export QUIPU_NETWORK=net/shard1
+    cat > allow.toml <<'END'
+rule.approve = { on = ["allow"], check = "new.limit <= 10000", message = "Too generous." }
+END
+    quipu rules set allow.toml --namespace cash --this-shard
+    cat > deed.toml <<'END'
+rule.deed = { on = ["claim", "hand-over"], check = "get('orders', memo).to == new.owner", message = "Name the deed." }
+END
+    quipu namespace add plots --policy owned --writers everyone --this-shard
+    quipu rules set deed.toml --namespace plots --this-shard"#;
+
 /// The languages share two shards, and each has its own keys.
 #[test]
 fn clients_declare_reads_and_name_the_rule_that_refuses() {
     let network = run::network::Network::sharded(2);
     let project = Project::new(&network);
-    project.run(SET_RULES);
     let test = |folder: &str, command: &str| run_suite(&project, "RULES", folder, command);
-    std::thread::scope(|scope| {
-        if python_is_there() {
-            scope.spawn(|| test(PYTHON, "python3 -B -m unittest -v test_rules"));
-        }
-        if node_js_is_there(TYPESCRIPT) {
-            compile_client();
-            test(packages::TYPESCRIPT, "node test/rules.test.js");
-        }
-    });
+    // The first suite needs level 5.
+    for (rules, suite) in [(SET_RULES, "rules"), (SET_LEVEL_6_RULES, "allowances")] {
+        project.run(rules);
+        std::thread::scope(|scope| {
+            if python_is_there() {
+                scope.spawn(|| test(PYTHON, &format!("python3 -B -m unittest -v test_{suite}")));
+            }
+            if node_js_is_there(TYPESCRIPT) {
+                compile_client();
+                test(packages::TYPESCRIPT, &format!("node test/{suite}.test.js"));
+            }
+        });
+    }
 }
 
 /// Stored keys and planned rings, as the ledger computes them.

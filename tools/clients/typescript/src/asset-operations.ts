@@ -6,19 +6,21 @@ import { type Amount, MAX_UNITS, parseAmount, parseTotal } from "./amounts.js";
 import { AssetReader, type AssetState } from "./asset-state.js";
 import type { Client } from "./client.js";
 import { decode, fromHex, toHex } from "./encoding.js";
-import { type Guarded, guards, issuerOf } from "./instructions.js";
+import { type Guarded, allowanceKey, guards, issuerOf } from "./instructions.js";
 import type { Operation } from "./ledger.js";
-import { put } from "./operations.js";
+import { put, require } from "./operations.js";
 import { type Directory, accountText, checkedName, isSameAccount, ownerText } from "./owners.js";
 import { checkedFlag, toMilliseconds } from "./parameters.js";
-import { type Account, type Action, Instruction, InstructionId, type Owner, type Payment } from "./records.js";
+import type { Account, Action, Owner, Payment } from "./records.js";
+import { AllowanceRecord, Instruction, InstructionId } from "./records.js";
+import type { Allowance } from "./responses.js";
 import { readInstruction } from "./submit.js";
 
 /** An instruction cannot be built, and nothing was sent. */
 export class UnknownRecord extends Error {
   override name = "UnknownRecord";
   constructor(
-    readonly detail: "unknown_asset" | "unknown_hold" | "unknown_payment",
+    readonly detail: "unknown_asset" | "unknown_hold" | "unknown_payment" | "no_allowance",
     readonly detailMessage: string,
   ) {
     super(detailMessage);
@@ -45,6 +47,26 @@ export interface HoldOptions extends PaymentOptions {
   deadline: Date | number;
 }
 
+export interface AllowOptions {
+  spender: string;
+  /** A date, or milliseconds since 1970. A retry must have the same deadline. */
+  deadline: Date | number;
+  /** It keeps a repetition from restoring what has been drawn since. */
+  id: string;
+  account?: string;
+  /** The item of `allowances` on which the new limit depends. By default, the call reads the allowance itself. */
+  replaces?: Allowance;
+}
+
+export interface DrawOptions {
+  payer: string;
+  payee: string;
+  /** It belongs to the spender. */
+  id: string;
+  /** By default, the signing member. */
+  spender?: string;
+}
+
 /** A hold is named by its id and its payer's account. `id` is that of the new instruction. */
 export interface SettleOptions {
   payer: string;
@@ -58,7 +80,7 @@ export interface FreezeOptions {
 }
 
 export interface RefundOptions {
-  /** The owner of the payment's id, as in a statement: the payer's for a transfer, and the payee's for a post. */
+  /** The owner of the payment's id, as in a statement: a transfer's payer, a draw's spender, or a post's payee. */
   owner: string;
   /** By default, all that has not been refunded yet. */
   amount?: Amount;
@@ -115,12 +137,45 @@ export class AssetOperations {
   }
 
   async transfer(amount: Amount, { payer, payee, id }: PaymentOptions): Promise<Operation[]> {
-    let asset = await this.#asset("cached");
     const account = await this.#account(payer);
-    // `submitInstructions` does not renew the guard of an issue.
-    if (asset.laterIssuer && isSameAccount(asset.laterIssuer, account)) asset = await this.#asset("current");
-    const payment = await this.#payment(amount, account, payee, asset);
-    return this.#instruct(payment.payer.owner, checkedName(id, "an id"), ["transfer", payment], asset);
+    return this.#pay("transfer", account.owner, id, amount, account, payee);
+  }
+
+  async allow(limit: Amount, { spender, deadline, id, account, replaces }: AllowOptions): Promise<Operation[]> {
+    const asset = await this.#asset("cached");
+    const { decimals } = asset.definition;
+    const parties = { account: await this.#account(account), spender: await this.#directory.listedOwner(spender) };
+    const grant = { limit: parseAmount(limit, decimals), deadline: BigInt(toMilliseconds(deadline, "a deadline")) };
+    const [key, namespace] = [allowanceKey(this.#name, parties), `${this.#namespace}.balance`];
+    const value =
+      replaces === undefined ? (await this.#client.get(key, { namespace }))?.value : recordOf(replaces, decimals);
+    return [
+      // The condition comes first, because the instruction changes the record.
+      require(key, value === undefined ? "absent" : { value }, namespace),
+      ...this.#instruct(parties.account.owner, checkedName(id, "an id"), ["allow", { ...parties, grant }], asset),
+    ];
+  }
+
+  async revoke(spender: string, { account, id }: { account?: string; id?: string } = {}): Promise<Operation[]> {
+    const asset = await this.#asset("cached");
+    const parties = { account: await this.#account(account), spender: await this.#directory.owner(spender) };
+    const { owner } = parties.account;
+    // The ledger would apply a revocation with a mistyped name, and leave the real allowance in force.
+    if (!(await this.#client.get(allowanceKey(this.#name, parties), { namespace: `${this.#namespace}.balance` }))) {
+      const earlier = id === undefined ? null : await this.#stored({ owner, id: checkedName(id, "an id") });
+      if (earlier?.action[0] !== "allow") {
+        const [who, payer, name] = [spender, accountText(parties.account), this.#name].map((t) => JSON.stringify(t));
+        throw new UnknownRecord("no_allowance", `${who} has no allowance on ${payer} in ${name}`);
+      }
+    }
+    // There is no condition on the record, or the spender could fend off the revocation by drawing.
+    return this.#instruct(owner, id, ["allow", { ...parties, grant: null }], asset);
+  }
+
+  async draw(amount: Amount, { payer, payee, id, spender }: DrawOptions): Promise<Operation[]> {
+    const directory = this.#directory;
+    const owner = spender === undefined ? (await directory.signer()).member : await directory.owner(spender);
+    return this.#pay("draw", owner, id, amount, await directory.account(payer), payee);
   }
 
   async hold(amount: Amount, { payer, payee, id, deadline }: HoldOptions): Promise<Operation[]> {
@@ -195,6 +250,14 @@ export class AssetOperations {
     return this.#instruct(to.owner, id, action, { ...asset, laterIssuer: null });
   }
 
+  async #pay(kind: "transfer" | "draw", owner: Owner, id: string, amount: Amount, payer: Account, payee: string) {
+    let asset = await this.#asset("cached");
+    // `submitInstructions` does not renew the guard of an issue.
+    if (asset.laterIssuer && isSameAccount(asset.laterIssuer, payer)) asset = await this.#asset("current");
+    const payment = await this.#payment(amount, payer, payee, asset);
+    return this.#instruct(owner, checkedName(id, "an id"), [kind, payment], asset);
+  }
+
   #instruct(owner: Owner, id: string | undefined, action: Action, asset: Guarded): Operation[] {
     const key = InstructionId.write({ owner, id: this.#id(id, action) });
     const value = Instruction.write({ asset: this.#name, action });
@@ -219,7 +282,7 @@ export class AssetOperations {
    */
   #id(given: string | undefined, action: Action): string {
     if (given !== undefined) return checkedName(given, "an id");
-    const suffix = ["freeze", "nominate", "takeover"].includes(action[0])
+    const suffix = ["freeze", "nominate", "takeover", "allow"].includes(action[0])
       ? crypto.getRandomValues(new Uint8Array(16))
       : blake3(Instruction.write({ asset: this.#name, action }), { dkLen: 16 });
     return `${action[0]}-${toHex(suffix)}`;
@@ -267,13 +330,21 @@ export class AssetOperations {
     throw new UnknownRecord("unknown_hold", `${who} has no hold ${id} in ${asset}`);
   }
 
-  /** The payment of a transfer or a post, and the sum of its refunds. */
+  /** The payment of a transfer, a draw or a post, and the sum of its refunds. */
   async #paid(original: InstructionId): Promise<{ paid: Payment; refunded: string }> {
     const { action, refunded } = (await this.#stored(original)) ?? {};
-    const paid = action?.[0] === "transfer" ? action[1] : action?.[0] === "post" ? action[1].payment : null;
+    const isDirect = action?.[0] === "transfer" || action?.[0] === "draw";
+    const paid = isDirect ? action[1] : action?.[0] === "post" ? action[1].payment : null;
     if (paid) return { paid, refunded: refunded ?? "0" };
     const [who, id, asset] = [ownerText(original.owner), original.id, this.#name].map((name) => JSON.stringify(name));
     const advice = "use the owner and the id that the statement shows";
     throw new UnknownRecord("unknown_payment", `${who} has no transfer or post ${id} in ${asset}; ${advice}`);
   }
+}
+
+function recordOf(allowance: Allowance, decimals: number): Uint8Array {
+  if (typeof allowance?.left !== "string" || !/^\d+$/.test(allowance.deadline)) {
+    throw new TypeError("replaces must be an item of Asset.allowances()");
+  }
+  return AllowanceRecord.write({ left: parseTotal(allowance.left, decimals), deadline: BigInt(allowance.deadline) });
 }

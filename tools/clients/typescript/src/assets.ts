@@ -7,8 +7,10 @@
 
 import { type Amount, formatAmount } from "./amounts.js";
 import {
+  type AllowOptions,
   AssetOperations,
   type DefineOptions,
+  type DrawOptions,
   type FreezeOptions,
   type HoldOptions,
   type PaymentOptions,
@@ -34,6 +36,7 @@ import { type ProofOptions, verifyProof } from "./proof.js";
 import { Account, Balance, Definition, RecordKey } from "./records.js";
 import type {
   AccountRecord,
+  Allowance,
   Applied,
   AssetRecord,
   Data,
@@ -125,6 +128,24 @@ export class Asset {
     return this.#submit(this.operations.transfer(amount, options), options);
   }
 
+  /**
+   * Lets the spender draw up to `limit` from an account until the deadline. Only the account's owner can. It replaces
+   * the spender's allowance, and throws `Failed` if that has changed since it was read.
+   */
+  allow(limit: Amount, options: AllowOptions & SubmitOptions): Promise<Applied> {
+    return this.#submit(this.operations.allow(limit, options), options);
+  }
+
+  /** Ends an allowance. Throws `UnknownRecord` if there is none, unless `id` shows that this is a repetition. */
+  revoke(spender: string, options: { account?: string; id?: string } & SubmitOptions = {}): Promise<Applied> {
+    return this.#submit(this.operations.revoke(spender, options), options);
+  }
+
+  /** Pays out of an allowance on the account `payer`. */
+  draw(amount: Amount, options: DrawOptions & SubmitOptions): Promise<Applied> {
+    return this.#submit(this.operations.draw(amount, options), options);
+  }
+
   /** Reserves an amount until the deadline. `id` names the hold. */
   hold(amount: Amount, options: HoldOptions & SubmitOptions): Promise<Applied> {
     return this.#submit(this.operations.hold(amount, options), options);
@@ -140,7 +161,7 @@ export class Asset {
     return this.#submit(this.operations.void(hold, options), options);
   }
 
-  /** Pays back the transfer or post with the id `payment`, or a part of it. Only its payee's owner can. */
+  /** Pays back the transfer, draw or post with the id `payment`, or a part of it. Only its payee's owner can. */
   refund(payment: string, options: RefundOptions & SubmitOptions): Promise<Applied> {
     return this.#submit(this.operations.refund(payment, options), options);
   }
@@ -227,6 +248,12 @@ export class Asset {
   async *holds({ account, at }: At & { account?: string } = {}): AsyncGenerator<Hold> {
     const named = account === undefined ? undefined : await this.#explicit(account);
     yield* pages<Hold>(this.client, `${this.#path}/holds`, "holds", { account: named, at });
+  }
+
+  /** All allowances, or those on one account, including those that have expired or are used up. */
+  async *allowances({ account, at }: At & { account?: string } = {}): AsyncGenerator<Allowance> {
+    const named = account === undefined ? undefined : await this.#explicit(account);
+    yield* pages<Allowance>(this.client, `${this.#path}/allowances`, "allowances", { account: named, at });
   }
 
   /** The instruction for which an owner has used `id`, in any asset of the namespace. Null if the id is unused. */

@@ -84,9 +84,9 @@ export class Failed extends Error {
     const where = operation === null ? "" : ` at operation ${index} (${describe(operation)})`;
     const instruction = result.instructions?.find((found) => found.operation === String(index));
     const what = instruction ? ` at operation ${index}, ${instruction.text}` : where;
-    const cause = result.rule ? describeRule(result.rule) : result.detail_message;
-    const why = cause ? `: ${cause}` : "";
-    super(`transaction ${result.id} had no effect: ${result.reason}${what}${why}`);
+    const outcome = `transaction ${result.id} had no effect: ${result.reason}${what}`;
+    const why = result.detail_message ? `: ${result.detail_message}` : "";
+    super(result.rule ? describeRule(result.rule, outcome) : outcome + why);
     [this.detail, this.detailMessage] = [result.detail ?? null, result.detail_message ?? null];
     [this.failedOperation, this.operation, this.rule] = [index, operation, result.rule ?? null];
   }
@@ -415,7 +415,7 @@ export class Client {
       if (this[VERIFIER].isEnabled) await this.#readExpiryBasis();
       if (this.#key ?? this.#signer) this.#network ??= (await this.network()).network;
       // A caller that does not wait would never learn of new rules from a failure.
-      const declared = await this[WITH_READS](several, options.wait === "none");
+      const declared = await this[WITH_READS](several, options.wait === "none", options.memo);
       // Some keys cannot be declared, such as an empty one.
       if (undeclared && undeclared.content === contentOf(declared)) throw undeclared.error;
       try {
@@ -439,15 +439,17 @@ export class Client {
 
   /**
    * The operations, followed by a `require` for each other key that rules read on the current state. Pass them to
-   * `sign`; `submit` does this by itself.
+   * `sign`, with the same `memo`; `submit` does this by itself.
    */
-  async declareReads(operations: Operation | Operation[]): Promise<Operation[]> {
+  async declareReads(operations: Operation | Operation[], { memo = "" }: { memo?: Data } = {}): Promise<Operation[]> {
     const [given, sender] = [checkedOperations(operations), this.publicKey];
     if (sender === undefined) throw new Error("to declare reads, a client needs a key: new Client(url, { key })");
     await this.#refusePlainValues(given);
     try {
-      return [...given, ...requiresOf(await this.#json(TRY_RULES, {}, dryRunRequest(sender, given)))];
+      return [...given, ...requiresOf(await this.#json(TRY_RULES, {}, dryRunRequest(sender, given, memo)))];
     } catch (error) {
+      // A node without level 6 refuses the field `memo`.
+      if (error instanceof Refused && error.code === "invalid_request" && memo.length) return this.declareReads(given);
       // An older node has no rules. The other causes are better explained by the refusal of the transaction.
       const ignored = ["no_route", "unknown_member", "invalid_request", "too_large"];
       if (error instanceof Refused && ignored.includes(error.code)) return given;
@@ -455,10 +457,10 @@ export class Client {
     }
   }
 
-  async [WITH_READS](operations: Operation[], isBlind = false): Promise<Operation[]> {
+  async [WITH_READS](operations: Operation[], isBlind = false, memo: Data = ""): Promise<Operation[]> {
     if (this.publicKey !== undefined) await this.#refusePlainValues(operations, !this.#reading.isKnown);
     const mayRead = await this.#reading.cover(operations, isBlind, () => this.#probe());
-    return mayRead ? this.declareReads(operations) : operations;
+    return mayRead ? this.declareReads(operations, { memo }) : operations;
   }
 
   async #submitOnce(several: Operation[], options: Submitting): Promise<Result> {

@@ -2,8 +2,10 @@
 
 export { type Amount, formatAmount, parseAmount } from "./amounts.js";
 export {
+  type AllowOptions,
   type AssetOperations,
   type DefineOptions,
+  type DrawOptions,
   type FreezeOptions,
   type HoldOptions,
   type PaymentOptions,

@@ -26,6 +26,9 @@ export const assetKey = (asset: string): Uint8Array => records.RecordKey.write([
 /** The key of the current issuer. It is absent until the asset is taken over. */
 export const issuerKey = (asset: string): Uint8Array => records.RecordKey.write(["issuer", asset]);
 
+export const allowanceKey = (asset: string, parties: { account: records.Account; spender: records.Owner }) =>
+  records.RecordKey.write(["allowance", { ...parties, asset }]);
+
 /** A string that is equal for equal operations. */
 export const identity = (operation: Operation): string => toHex(Operation.write(operation));
 
@@ -97,7 +100,8 @@ export function decodePuts(operations: Operation[]): InstructionPut[] {
 
 /** The payer, the payee and the amount, as far as the action has them. */
 export function paymentOf([kind, content]: records.Action): Partial<records.Payment> {
-  if (kind === "transfer" || kind === "void" || kind === "order") return content;
+  if (kind === "transfer" || kind === "void" || kind === "order" || kind === "draw") return content;
+  if (kind === "allow" && content.grant) return { amount: content.grant.limit };
   if (kind === "hold" || kind === "post" || kind === "refund") return content.payment;
   if (kind !== "takeover") return {};
   return { payer: content.to, payee: content.from, ...(content.issued !== null && { amount: content.issued }) };
@@ -106,11 +110,27 @@ export function paymentOf([kind, content]: records.Action): Partial<records.Paym
 /** The one account of an action that moves no money. */
 function subjectOf([kind, content]: records.Action): records.Account | null {
   if (kind === "open" || kind === "close" || kind === "nominate") return content;
-  return kind === "define" ? content.issuer : kind === "freeze" ? content.account : null;
+  return kind === "define" ? content.issuer : kind === "freeze" || kind === "allow" ? content.account : null;
 }
 
-export const needsLevel4 = ({ action }: InstructionPut): boolean =>
-  ["freeze", "order", "close", "refund", "nominate", "takeover"].includes(action[0]);
+/** The HTTP API's name for an action. */
+function kindOf([kind, content]: records.Action): Instruction["kind"] {
+  if (kind === "freeze" && content.status === null) return "unfreeze";
+  if (kind === "allow" && content.grant === null) return "revoke";
+  return kind === "draw" ? "transfer" : kind;
+}
+
+/** The protocol level that the action needs. Only those of level 1 can be part of an intent. */
+export function levelOf({ action: [kind] }: InstructionPut): number {
+  if (kind === "allow" || kind === "draw") return 6;
+  return ["freeze", "order", "close", "refund", "nominate", "takeover"].includes(kind) ? 4 : 1;
+}
+
+/** Whether the operation is a condition on the allowance that `put` writes. */
+export function isReplacedBy([kind, { namespace, key }]: Operation, put: InstructionPut): boolean {
+  if (kind !== "require" || put.action[0] !== "allow") return false;
+  return namespace === `${put.namespace}.balance` && same(key, allowanceKey(put.asset, put.action[1]));
+}
 
 function decoded<T>(kind: Kind<T>, data: Uint8Array): T | null {
   try {
@@ -156,7 +176,7 @@ function describe(put: InstructionPut, guarded: Guarded | null): Instruction {
     namespace: put.namespace,
     owner: ownerText(put.id.owner),
     id: put.id.id,
-    kind: kind === "freeze" && content.status === null ? "unfreeze" : kind,
+    kind: kindOf(put.action),
     asset: put.asset,
     account: account && accountText(account),
     from: payer ? accountText(payer) : null,
@@ -171,6 +191,9 @@ function describe(put: InstructionPut, guarded: Guarded | null): Instruction {
     ...(kind === "freeze" && { status: content.status ?? "active" }),
     ...(kind === "close" && { status: "closed" }),
     ...(kind === "refund" && { original: content.original.id, original_owner: ownerText(content.original.owner) }),
+    ...(kind === "allow" && { spender: ownerText(content.spender) }),
+    ...(kind === "allow" && content.grant && { deadline: String(content.grant.deadline) }),
+    ...(kind === "draw" && { spender: ownerText(put.id.owner) }),
   };
   const unguarded = "; the transaction does not show that this namespace enforces assets";
   const basis = fields.issuer ? `, issuer ${quoted(fields.issuer)}` : unguarded;
@@ -187,8 +210,8 @@ function quoted(name: string): string {
 function words([kind, content]: records.Action, fields: Omit<Instruction, "text">): string {
   const units = BigInt(fields.units ?? 0);
   const amount = fields.decimals ? formatAmount(units, Number(fields.decimals)) : `${units} of the smallest unit of`;
-  const names = [fields.asset, fields.account, fields.from, fields.to, fields.hold];
-  const [asset, account, from, to, hold] = names.map((name) => quoted(name ?? ""));
+  const names = [fields.asset, fields.account, fields.from, fields.to, fields.hold, fields.spender];
+  const [asset, account, from, to, hold, spender] = names.map((name) => quoted(name ?? ""));
   const route = `${asset} from ${from} to ${to}`;
   switch (kind) {
     case "define": {
@@ -220,6 +243,12 @@ function words([kind, content]: records.Action, fields: Omit<Instruction, "text"
       return `nomination of ${account} as the issuer of ${asset}`;
     case "takeover":
       return `change of the issuer from ${to} to ${from}, with ${amount} ${asset} issued`;
+    case "allow": {
+      const change = content.grant ? `allowance of ${amount}` : "revocation of the allowance in";
+      return `${change} ${asset} for ${spender} on the account ${account}`;
+    }
+    case "draw":
+      return `payment of ${amount} ${route}, drawn by ${spender}`;
   }
 }
 

@@ -7,7 +7,7 @@
 import { Backoff } from "./backoff.js";
 import { type Client, Failed, Unsettled, VERIFIER, isPassing } from "./client.js";
 import { type Of, compare, decode, fromHex, joined, toHex } from "./encoding.js";
-import { decodePuts, needsLevel4 } from "./instructions.js";
+import { decodePuts, levelOf } from "./instructions.js";
 import { type Operation, hash, readHeader } from "./ledger.js";
 import { put, remove, toBytes } from "./operations.js";
 import { readGovernance } from "./policies.js";
@@ -50,7 +50,8 @@ export class Aborted extends Failed {
   ) {
     const reason = ["no_grant", "read_only"].includes(detail) ? "not_permitted" : "requirement_failed";
     super({ ...decision, status: "failed", reason, detail, ...(rule && { rule }) });
-    this.message = `intent ${intent} was aborted, and had no effect: ${rule ? describeRule(rule) : detail}`;
+    const outcome = `intent ${intent} was aborted, and had no effect`;
+    this.message = rule ? describeRule(rule, outcome) : `${outcome}: ${detail}`;
   }
 }
 
@@ -306,7 +307,7 @@ async function readLink(verifier: Leg, source: Leg): Promise<Of<typeof LinkRecor
 /** The keys in the system namespace of the locks that a leg takes, in order. */
 async function lockKeys({ client, operations }: Leg): Promise<string[]> {
   const { policies } = await readGovernance(client);
-  const unfit = decodePuts(operations).find((put) => policies.get(put.namespace) === "assets" && needsLevel4(put));
+  const unfit = decodePuts(operations).find((put) => policies.get(put.namespace) === "assets" && levelOf(put) > 1);
   if (unfit) {
     const action = `the action ${unfit.action[0]} in namespace ${unfit.namespace}`;
     throw new RangeError(`${action} cannot be part of an intent; submit it in a transaction on its own ledger`);

@@ -80,6 +80,15 @@ export class Directory {
     return (await this.#search((membership) => resolve(text, membership))) ?? ["member", text];
   }
 
+  /** Like `owner`, but the membership must list it now. */
+  async listedOwner(text: string): Promise<Owner> {
+    this.#cached = undefined;
+    const owner = await this.owner(text);
+    const [kind, name] = owner;
+    if (await this.#search((membership) => membership[`${kind}s`].find((one) => one.name === name))) return owner;
+    throw new RangeError(`the membership has no ${kind} ${JSON.stringify(name)}; see \`quipu member list\``);
+  }
+
   async account(text: string): Promise<Account> {
     const [, owner = text, label] = /^([^/]*)\/(.*)$/s.exec(checkedString(text, "an account")) ?? [];
     return {

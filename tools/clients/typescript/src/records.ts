@@ -1,4 +1,4 @@
-/** The encodings of policies, owners and assets, by sections 21 and 25 of `ledger/FORMAT.md`. */
+/** The encodings of policies, owners and assets, by sections 21, 25 and 30 of `ledger/FORMAT.md`. */
 
 import { MAX_UNITS } from "./amounts.js";
 import { type Kind, type Of, choice, only, option, structure, text, u8, u64, variants } from "./encoding.js";
@@ -44,6 +44,8 @@ const Action = variants({
   refund: structure({ original: InstructionId, payment: Payment }),
   nominate: option(Account),
   takeover: structure({ from: Account, to: Account, issued: option(Amount), limit: Amount }),
+  allow: structure({ account: Account, spender: Owner, grant: option(structure({ limit: Amount, deadline: u64 })) }),
+  draw: Payment,
 });
 export type Action = Of<typeof Action>;
 export const Instruction = structure({ asset: Name, action: Action });
@@ -55,5 +57,7 @@ export const RecordKey = variants({
   issuer: Name,
   nominee: Name,
   refunded: InstructionId,
+  allowance: structure({ account: Account, asset: Name, spender: Owner }),
 });
+export const AllowanceRecord = structure({ left: u128, deadline: u64 });
 export const Balance = structure({ available: i128, held: i128, credit_limit: option(Amount) });

@@ -88,9 +88,9 @@ export interface Instruction {
   namespace: string;
   owner: string;
   id: string;
-  kind: Posting["kind"] | "define" | "open" | "freeze" | "unfreeze" | "close" | "nominate";
+  kind: Posting["kind"] | "define" | "open" | "freeze" | "unfreeze" | "close" | "nominate" | "allow" | "revoke";
   asset: string;
-  /** The account that is opened, frozen, unfrozen, closed or nominated, or the issuer's in a `define`. */
+  /** The subject of an action that moves no money, or the issuer's account in a `define`. */
   account: string | null;
   /** The payer. In a `takeover` it is the new issuer, who pays the amount issued to the old one. */
   from: string | null;
@@ -112,6 +112,8 @@ export interface Instruction {
   /** The id of the payment that a `refund` pays back. It belongs to `original_owner`. */
   original?: string;
   original_owner?: string;
+  /** In an `allow`, a `revoke`, and a `transfer` that is a draw. */
+  spender?: string;
 }
 
 /** An applied instruction. `transaction` and `time` are null if the node has pruned the block. */
@@ -169,6 +171,15 @@ export interface Hold {
   from: string;
   to: string;
   amount: string;
+  deadline: string;
+  version: Version;
+}
+
+/** What `spender` may still draw from `account` before `deadline`. */
+export interface Allowance {
+  account: string;
+  spender: string;
+  left: string;
   deadline: string;
   version: Version;
 }

@@ -2,7 +2,7 @@
 
 import { listing, toHex } from "./encoding.js";
 import { Operation } from "./ledger.js";
-import { require } from "./operations.js";
+import { require, toBytes } from "./operations.js";
 import type { Data, RefusingRule, Result } from "./responses.js";
 
 export const TRY_RULES = "/v1/rules/try";
@@ -68,8 +68,9 @@ export class ReadingNamespaces {
 
   /** Whether the operations write in one of them. An outdated yes is checked again, and a no only if `isBlind`. */
   async cover(operations: Operation[], isBlind: boolean, refresh: () => Promise<unknown>): Promise<boolean> {
-    const isCovered = () =>
-      operations.some(([kind, { namespace }]) => kind !== "require" && this.#names.has(namespace));
+    // The rules of `NAME` also check claims and hand-overs, which are puts into `NAME.owner`.
+    const reads = (name: string) => this.#names.has(name) || this.#names.has(name.replace(/\.owner$/, ""));
+    const isCovered = () => operations.some(([kind, { namespace }]) => kind !== "require" && reads(namespace));
     if (!isBlind && !isCovered()) return false;
     if (performance.now() > this.#validUntil) {
       [this.#validUntil, this.#refreshed] = [performance.now() + MAX_AGE_MS, refresh()];
@@ -91,14 +92,15 @@ function hasPlainValue([kind, fields]: Operation): boolean {
 }
 
 /** The body of a dry run, which ignores conditions. */
-export function dryRunRequest(sender: string, given: Operation[]): Uint8Array {
+export function dryRunRequest(sender: string, given: Operation[], memo: Data): Uint8Array {
   const operations = given.map(([kind, fields]) => ({
     kind,
     namespace: fields.namespace,
     key: { hex: toHex(fields.key) },
     ...(kind === "put" && { value: { hex: toHex(fields.value) } }),
   }));
-  return new TextEncoder().encode(JSON.stringify({ sender, operations }));
+  const hex = toHex(toBytes(memo, "a memo"));
+  return new TextEncoder().encode(JSON.stringify({ sender, operations, ...(hex && { memo: { hex } }) }));
 }
 
 /** The requires that declare the reads of a dry run. */
@@ -117,8 +119,8 @@ export function needsOtherReads(result: Result, operation: Operation, given: num
   return !result.detail && Number(result.failed_operation) >= given;
 }
 
-/** Names a rule with its message, in which control characters are escaped. */
-export function describeRule({ namespace, name, message }: RefusingRule): string {
-  const text = `rule '${name}'${namespace ? ` of namespace ${namespace}` : ""}${message ? `: ${message}` : ""}`;
+/** The rule's message, followed by its name and the `outcome`. Control characters are escaped. */
+export function describeRule({ namespace, name, message }: RefusingRule, outcome: string): string {
+  const text = `${message || "refused"} (rule '${name}'${namespace ? ` of namespace ${namespace}` : ""}; ${outcome})`;
   return text.replace(/[\p{C}\p{Zl}\p{Zp}]/gu, (letter) => `\\u{${letter.codePointAt(0)!.toString(16)}}`);
 }

@@ -31,7 +31,7 @@ export interface ShardEntry extends Entry {
 
 export interface ShardChange extends Change {
   shard: string;
-  /** Whether it is part of a move, which is a deletion on one shard and a put on the next. */
+  /** Whether it is part of a move (a deletion on one shard and a put on the next), or discards a stale key. */
   moved: boolean;
 }
 
@@ -259,9 +259,10 @@ export class Shards {
 
   async #historyOn(shard: string, stored: Uint8Array): Promise<ShardChange[]> {
     const changes: ShardChange[] = [];
+    const steps: Data[] = [`step/move/${this.namespace}`, `step/discard/${this.namespace}`];
     for await (const change of (await this.#routes.client(shard)).history(stored, this.namespace)) {
       const first = change.operations?.[0];
-      const moved = first?.namespace === "quipu.system" && first.key === `step/move/${this.namespace}`;
+      const moved = first?.namespace === "quipu.system" && steps.includes(first.key);
       changes.push({ ...change, key: toData(stored.subarray(2)), shard, moved });
     }
     return changes;

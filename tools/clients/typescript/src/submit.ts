@@ -3,7 +3,7 @@
 import { AssetReader } from "./asset-state.js";
 import { type Client, Failed, Refused, VERIFIER } from "./client.js";
 import { toHex } from "./encoding.js";
-import { combine, decodePuts, guardedIssuer, identity, issuerGuard, needsLevel4 } from "./instructions.js";
+import { combine, decodePuts, guardedIssuer, identity, isReplacedBy, issuerGuard, levelOf } from "./instructions.js";
 import type { Operation } from "./ledger.js";
 import { put, remove } from "./operations.js";
 import { explicitText, isSameAccount, segment } from "./owners.js";
@@ -41,9 +41,12 @@ export async function submitInstructions(
     return { id, height, position, repeated: false };
   } catch (error) {
     if (!(error instanceof Failed) || error.result.reason !== "requirement_failed") throw error;
-    if (error.detail === "malformed" && error.operation && decodePuts([error.operation]).some(needsLevel4)) {
-      const message = "this action needs protocol level 4; ask the administrators to run `quipu network upgrade`";
-      throw new Failed({ ...error.result, detail_message: message }, operations);
+    const { detail, operation, result } = error;
+    const explained = (message: string) => new Failed({ ...result, detail_message: message }, operations);
+    const [level = 1] = decodePuts(operation ? [operation] : []).map(levelOf);
+    if (detail === "malformed" && level > 1) {
+      const advice = "ask the administrators to run `quipu network upgrade`";
+      throw explained(`this action needs protocol level ${level}; ${advice}`);
     }
     // Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
     let earlier = await findEarlier(client, operations);
@@ -54,10 +57,12 @@ export async function submitInstructions(
       else if (!error.result.certified) await client.receipt(error.result.id);
     }
     if (earlier) return earlier;
+    if (!isIdUsed && !detail && operation && decodePuts(operations).some((put) => isReplacedBy(operation, put))) {
+      throw explained("the allowance has changed since it was read; look at what is left before you replace it");
+    }
     if (!isIdUsed) throw error;
     // The id may have paid exactly this, in a transaction with other writes, so the advice is not simply to change it.
-    const message = "the owner has already used this id; look up its instruction, because a new id could pay twice";
-    throw new Failed({ ...error.result, detail_message: message }, operations);
+    throw explained("the owner has already used this id; look up its instruction, because a new id could pay twice");
   }
 }
 
@@ -78,7 +83,8 @@ async function submitWithCurrentIssuers(client: Client, given: Operation[], opti
       const issuer = (await new AssetReader(client, namespace, asset).current())?.laterIssuer;
       if (!issuer || isSameAccount(issuer, former)) throw error;
       // With a new guard, an issue would spend the former issuer's own money.
-      if (puts.some(({ action }) => action[0] === "transfer" && isSameAccount(action[1].payer, former))) {
+      const payments = puts.flatMap(({ action: [kind, paid] }) => (kind === "transfer" || kind === "draw" ? paid : []));
+      if (payments.some(({ payer }) => isSameAccount(payer, former))) {
         throw new Failed({ ...error.result, detail_message: "the payer is no longer the asset's issuer" }, operations);
       }
       operations = operations.map((old) =>

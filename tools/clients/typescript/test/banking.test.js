@@ -58,8 +58,8 @@ async function paid(...results) {
 }
 
 test("the words for instructions are those of the vectors", () => {
-  const vectors = JSON.parse(readFileSync(new URL("../../../../ledger/vectors-level-4.json", import.meta.url), "utf8"));
-  for (const { operations, words } of vectors.readings) {
+  const files = [4, 6].map((level) => new URL(`../../../../ledger/vectors-level-${level}.json`, import.meta.url));
+  for (const { operations, words } of files.flatMap((file) => JSON.parse(readFileSync(file, "utf8")).readings)) {
     const found = quipu.instructionsIn(operations.map((bytes) => decode(Operation, quipu.fromHex(bytes))));
     const texts = found.map(({ text }) => text);
     assert.deepEqual(texts, words);

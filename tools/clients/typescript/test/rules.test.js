@@ -36,7 +36,7 @@ function intercept(t, lies) {
   t.mock.method(globalThis, "fetch", async (url, init) => {
     if (init.method === "POST") posts.push(url.endsWith("/try") ? "t" : "S");
     const response = await real(url, init);
-    return lies[Object.keys(lies).find((part) => url.includes(part))]?.(response) ?? response;
+    return lies[Object.keys(lies).find((part) => url.includes(part))]?.(response, init) ?? response;
   });
   return () => posts.splice(0).join("");
 }
@@ -60,7 +60,7 @@ test("the example rules accept and refuse", live, async () => {
   const [client, ben] = [connect(), connect("ben.key")];
   const { rule, message } = await refused("order-exists", client.submit(shipment(1, { order: "none" })));
   assert.deepEqual(rule, { namespace: "trade", name: "order-exists", message: NO_ORDER });
-  assert.ok(message.endsWith(`rule 'order-exists' of namespace trade: ${NO_ORDER}`), message);
+  assert.ok(message.startsWith(`${NO_ORDER} (rule 'order-exists' of namespace trade; transaction `), message);
   await refused("booked-first", ben.submit(shipment(1), { wait: "certified" }));
   for (const { status } of await client.submitMany([shipment(1), shipment(2)])) assert.equal(status, "applied");
   await refused("next-status", client.submit(shipment(1, { status: "in-transit" })));
@@ -99,6 +99,14 @@ test("reads are declared for signing", live, async (t) => {
   await assert.rejects(client.submit(write), { name: "BadResponse" });
 });
 
+test("reads are declared by a node that refuses the memo", live, async (t) => {
+  const older = (response, { body }) =>
+    Buffer.from(body).includes('"memo"') ? Response.json({ code: "invalid_request" }, { status: 400 }) : response;
+  const posts = intercept(t, { "/try": older });
+  await connect().submit(shipment("memo"), { memo: "urgent" });
+  assert.equal(posts(), "ttS");
+});
+
 test("a changed read is declared again, but not for ever", live, async (t) => {
   const [client, lies] = [connect(), {}];
   const posts = intercept(t, lies);
@@ -133,7 +141,8 @@ test("payments are limited, and can be repeated", live, async () => {
   await asset.open(payee);
   for (const repeated of [false, true]) assert.equal((await asset.issue("5", { payee, id: "ts" })).repeated, repeated);
   const { rule, message } = await refused("limit", asset.transfer("5.01", { payee, id: "ts-more" }));
-  assert.deepEqual([rule.message, message.split(": ").at(-1)], ["Too much.\u202e", "Too much.\\u{202e}"]);
+  assert.deepEqual([rule.message, message.split(" (")[0]], ["Too much.\u202e", "Too much.\\u{202e}"]);
+  await assert.rejects(asset.allow(1n, { spender: "ben", deadline: 2 ** 52, id: "ts-early" }), /protocol level 6/);
 });
 
 test("shards and intents", live, async (t) => {
@@ -143,8 +152,9 @@ test("shards and intents", live, async (t) => {
   const orders = ring.ledgers.map((network) => tags.find((tag) => owners[bucketOf(tag)] === network));
   const book = (name, suffix = "") => orders.map((tag) => shipment(tag + name, { order: tag + suffix, namespace }));
 
-  const { message } = await refused("order-exists", router.apply(book("a")));
-  assert.ok(message.endsWith(`and had no effect: rule 'order-exists' of namespace default: ${NO_ORDER}`), message);
+  const { message, intent } = await refused("order-exists", router.apply(book("a")));
+  const outcome = `intent ${intent} was aborted, and had no effect`;
+  assert.equal(message, `${NO_ORDER} (rule 'order-exists' of namespace default; ${outcome})`);
   await refused("order-exists", router.apply(book("a")[1]));
   for (const order of orders) await router.put(order, "{}");
   assert.equal((await router.apply(book("a")[1])).intent, null);

@@ -10,10 +10,10 @@ from blake3 import blake3
 from quipu import InvalidType, InvalidValue, verify
 from quipu._amounts import Amount, parse_amount, parse_total
 from quipu._asset_state import AssetReader, AssetState
-from quipu._instructions import guards, kind_name
+from quipu._instructions import allowance_key, guards, kind_name
 from quipu._owners import Account, Directory, Owner, account_text, checked_name, owner_text
 from quipu._submit import read_instruction
-from quipu.responses import Operation
+from quipu.responses import Allowance, Condition, Operation
 
 _Action: TypeAlias = tuple[str, Any]
 
@@ -65,11 +65,44 @@ class AssetOperations:
         return self._instruct(asset.issuer[0], id, ("transfer", payment), asset)
 
     def transfer(self, amount: Amount, *, payee: str, id: str, payer: str | None = None) -> list[Operation]:
-        asset, account = self._asset(), self._account(payer)
-        if account == asset.later_issuer:
-            asset = self._asset(is_fresh=True)  # `submit` does not renew the guard of an issue
-        payment = self._payment(amount, account, payee, asset)
-        return self._instruct(payment[0][0], checked_name(id, "an id"), ("transfer", payment), asset)
+        account = self._account(payer)
+        return self._pay("transfer", account[0], id, amount, account, payee)
+
+    def allow(
+        self,
+        limit: Amount,
+        *,
+        spender: str,
+        deadline: datetime | int,
+        id: str,
+        account: str | None = None,
+        replaces: Allowance | None = None,
+    ) -> list[Operation]:
+        asset, payer, party = self._asset(), self._account(account), self._directory.listed_owner(spender)
+        decimals, key = asset.definition.decimals, allowance_key(self._name, payer, party)
+        action = "allow", (payer, party, (parse_amount(limit, decimals), milliseconds(deadline, "a deadline")))
+        unchanged: Condition = "absent"
+        if replaces is not None:
+            unchanged = {"value": _allowance_record(replaces, decimals)}
+        elif current := self._client.get(key, f"{self._namespace}.balance"):
+            unchanged = {"value": current["value"]}
+        # The condition comes first, because the instruction changes the record.
+        condition = quipu.require(key, unchanged, f"{self._namespace}.balance")
+        return [condition, *self._instruct(payer[0], checked_name(id, "an id"), action, asset)]
+
+    def revoke(self, spender: str, *, account: str | None = None, id: str | None = None) -> list[Operation]:
+        asset, payer, party = self._asset(), self._account(account), self._directory.owner(spender)
+        # The ledger would apply a revocation with a mistyped name, and leave the real allowance in force.
+        if not self._client.get(allowance_key(self._name, payer, party), f"{self._namespace}.balance"):
+            if id is None or not self._stored(payer[0], checked_name(id, "an id"), "allow"):
+                cause = f"{owner_text(party)!r} has no allowance on {account_text(payer)!r} in {self._name!r}"
+                raise UnknownRecord("no_allowance", cause)
+        # There is no condition on the record, or the spender could fend off the revocation by drawing.
+        return self._instruct(payer[0], id, ("allow", (payer, party, None)), asset)
+
+    def draw(self, amount: Amount, *, payer: str, payee: str, id: str, spender: str | None = None) -> list[Operation]:
+        owner = self._directory.signer()[0] if spender is None else self._directory.owner(spender)
+        return self._pay("draw", owner, id, amount, self._directory.account(payer), payee)
 
     def hold(
         self, amount: Amount, *, payee: str, id: str, deadline: datetime | int, payer: str | None = None
@@ -133,6 +166,13 @@ class AssetOperations:
             fields = earlier.content._replace(to=nominee)
         return self._instruct(nominee[0], id, ("take_over", fields), asset._replace(later_issuer=None))
 
+    def _pay(self, kind: str, owner: Owner, id: str, amount: Amount, payer: Account, payee: str) -> list[Operation]:
+        asset = self._asset()
+        if payer == asset.later_issuer:
+            asset = self._asset(is_fresh=True)  # `submit` does not renew the guard of an issue
+        payment = self._payment(amount, payer, payee, asset)
+        return self._instruct(owner, checked_name(id, "an id"), (kind, payment), asset)
+
     def _instruct(self, owner: Owner, id: str | None, action: _Action, asset: AssetState) -> list[Operation]:
         key = verify.encode(verify.InstructionId, (owner, self._id(id, action)))
         put = quipu.put(key, verify.encode(verify.Instruction, (self._name, action)), self._namespace)
@@ -153,7 +193,7 @@ class AssetOperations:
         freezing an account for the second time would pass for a repetition."""
         if given is not None:
             return checked_name(given, "an id")
-        if action[0] in ("freeze", "nominate", "take_over"):
+        if action[0] in ("freeze", "nominate", "take_over", "allow"):
             return f"{kind_name(action[0])}-{secrets.token_hex(16)}"
         return f"{action[0]}-{blake3(verify.encode(verify.Instruction, (self._name, action))).hexdigest(16)}"
 
@@ -183,8 +223,8 @@ class AssetOperations:
         return None
 
     def _paid(self, owner: Owner, id: str) -> tuple[Any, str]:
-        """The payment of a transfer or a post, and the sum of its refunds."""
-        if stored := self._stored(owner, id, "transfer", "post"):
+        """The payment of a transfer, a draw or a post, and the sum of its refunds."""
+        if stored := self._stored(owner, id, "transfer", "draw", "post"):
             payment = stored.content.payment if stored.kind == "post" else stored.content
             return payment, stored.record.get("refunded") or "0"
         cause = f"{owner_text(owner)!r} has no transfer or post {id!r} in {self._name!r}"
@@ -200,8 +240,8 @@ class AssetOperations:
 
 
 class UnknownRecord(InvalidValue):
-    """An instruction cannot be built, and nothing was sent. `detail` is `unknown_asset`, `unknown_hold` or
-    `unknown_payment`."""
+    """An instruction cannot be built, and nothing was sent. `detail` is `unknown_asset`, `unknown_hold`,
+    `unknown_payment` or `no_allowance`."""
 
     def __init__(self, detail: str, message: str) -> None:
         super().__init__(detail, message)
@@ -209,6 +249,13 @@ class UnknownRecord(InvalidValue):
 
     def __str__(self) -> str:
         return self.detail_message
+
+
+def _allowance_record(allowance: Allowance, decimals: int) -> bytes:
+    match allowance:
+        case {"left": str(left), "deadline": str(deadline)} if deadline.isdecimal():
+            return bytes(verify.encode(verify.Allowance, (parse_total(left, decimals), int(deadline))))
+    raise InvalidType("replaces must be an item of Asset.allowances()")
 
 
 def milliseconds(time: datetime | int, what: str) -> int:

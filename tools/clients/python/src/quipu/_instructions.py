@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 import quipu
 from quipu import verify
 from quipu._amounts import format_amount
-from quipu._owners import Account, account_text, owner_text
+from quipu._owners import Account, Owner, account_text, owner_text
 from quipu.responses import Instruction, Operation
 
 Operations: TypeAlias = Operation | Iterable[Operation]
@@ -29,6 +29,10 @@ def asset_key(asset: str) -> bytes:
 def issuer_key(asset: str) -> bytes:
     """The key of the current issuer. It is absent until the asset is taken over."""
     return bytes(verify.encode(verify.RecordKey, ("issuer", asset)))
+
+
+def allowance_key(asset: str, account: Account, spender: Owner) -> bytes:
+    return bytes(verify.encode(verify.RecordKey, ("allowance", (account, asset, spender))))
 
 
 def guards(namespace: str, asset: str, definition: Any, later_issuer: Account | None) -> list[Operation]:
@@ -77,6 +81,8 @@ class InstructionPut(NamedTuple):
         """The payer, the payee and the amount, as far as the action has them."""
         if self.kind == "takeover":
             return self.content.to, self.content.from_, self.content.issued
+        if self.kind == "allow":
+            return None, None, self.content.grant and self.content.grant.limit
         fields = getattr(self.content, "payment", self.content)
         return getattr(fields, "payer", None), getattr(fields, "payee", None), getattr(fields, "amount", None)
 
@@ -86,8 +92,16 @@ class InstructionPut(NamedTuple):
             return self.content
         return self.content.issuer if self.kind == "define" else getattr(self.content, "account", None)
 
-    def needs_level_4(self) -> bool:
-        return self.kind not in verify.LEVEL_1_ACTIONS
+    def level(self) -> int:
+        """The protocol level that the action needs. Only those of level 1 can be part of an intent."""
+        return 1 if self.kind in verify.LEVEL_1_ACTIONS else 6 if self.kind in ("allow", "draw") else 4
+
+    def replaces(self, operation: Operation) -> bool:
+        """Whether `operation` is a condition on the allowance that this instruction writes."""
+        if self.kind != "allow" or operation[0] != "require":
+            return False
+        key = allowance_key(self.asset, self.content.account, self.content.spender)
+        return operation[1][:2] == (f"{self.namespace}.balance", key)
 
 
 def decode_puts(operations: Sequence[Operation]) -> list[InstructionPut]:
@@ -174,6 +188,14 @@ def _describe(put: InstructionPut, conditions: list[Operation]) -> Instruction:
     if put.kind == "refund":
         owner, described["original"] = put.content.original
         described["original_owner"] = owner_text(owner)
+    if put.kind == "draw":
+        described["kind"], described["spender"] = "transfer", described["owner"]
+    if put.kind == "allow":
+        described["spender"] = owner_text(put.content.spender)
+        if put.content.grant:
+            described["deadline"] = str(put.content.grant.deadline)
+        else:
+            described["kind"] = "revoke"
     described["text"] = _words(put, described)
     return described
 
@@ -211,6 +233,11 @@ def _words(put: InstructionPut, fields: Instruction) -> str:
             action = f"nomination of {account} as the issuer of {asset}"
         case "takeover":
             action = f"change of the issuer from {payee} to {payer}, with {amount} {asset} issued"
+        case "allow":
+            change = f"allowance of {amount}" if put.content.grant else "revocation of the allowance in"
+            action = f"{change} {asset} for {verify.name_text(fields['spender'])} on the account {account}"
+        case "draw":
+            action = f"payment of {amount} {route}, drawn by {verify.name_text(fields['spender'])}"
         case _:
             action = f"release of the hold {hold} in {route}, without payment"
     unguarded = "; the transaction does not show that this namespace enforces assets"

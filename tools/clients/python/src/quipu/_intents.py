@@ -42,8 +42,8 @@ class Aborted(quipu.Failed):
         if rule:
             result["rule"] = rule
         super().__init__(result)
-        cause = quipu._describe_rule(rule) if rule else detail
-        self.intent, self.args = intent, (f"intent {intent} was aborted, and had no effect: {cause}",)
+        outcome = f"intent {intent} was aborted, and had no effect"
+        self.intent, self.args = intent, (quipu._describe_rule(rule, outcome) if rule else f"{outcome}: {detail}",)
 
 
 class IntentRun:
@@ -254,7 +254,7 @@ def _lock_keys(client: quipu.Client, operations: list[Operation]) -> list[str]:
     """The keys in the system namespace of the locks that a leg takes, in order."""
     policies = read_governance(client).policies
     for put in decode_puts(operations):
-        if policies.get(put.namespace) == "assets" and put.needs_level_4():
+        if policies.get(put.namespace) == "assets" and put.level() > 1:
             raise quipu.InvalidValue(
                 f"the action {put.kind} in namespace {put.namespace} cannot be part of an intent; submit it in a "
                 "transaction on its own ledger"

@@ -75,6 +75,13 @@ class Directory:
         checked_name(text, "an owner's name")
         return _resolve(text, self._network(False)) or _resolve(text, self._network(True)) or ("member", text)
 
+    def listed_owner(self, text: str) -> Owner:
+        """Like `owner`, but the membership must list it now."""
+        (kind, name), network = self.owner(text), self._network(True)
+        if all(one["name"] != name for one in (network["members"] if kind == "member" else network["organisations"])):
+            raise InvalidValue(f"the membership has no {kind} {name!r}; see `quipu member list`")
+        return kind, name
+
     def account(self, text: str) -> Account:
         if not isinstance(text, str):
             raise InvalidType(f"an account must be str, not {type(text).__name__}")

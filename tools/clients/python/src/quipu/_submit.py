@@ -11,7 +11,8 @@ from quipu.responses import Applied, Operation, Result
 
 # The id may have paid exactly this, in a transaction with other writes, so the advice is not simply to change it.
 _ID_USED = "the owner has already used this id; look up its instruction, because a new id could pay twice"
-_NEEDS_LEVEL_4 = "this action needs protocol level 4; ask the administrators to run `quipu network upgrade`"
+_NEEDS_LEVEL = "this action needs protocol level {}; ask the administrators to run `quipu network upgrade`"
+_ALLOWANCE_CHANGED = "the allowance has changed since it was read; look at what is left before you replace it"
 # How often one call renews an issuer guard. Each renewal follows a take-over.
 _MOST_RENEWALS = 4
 
@@ -44,8 +45,8 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
         result = _submit_with_current_issuers(client, operations, options)
     except quipu.Failed as failed:
         if failed.detail == "malformed" and failed.operation:
-            if any(put.needs_level_4() for put in decode_puts([failed.operation])):
-                raise _explained(failed, _NEEDS_LEVEL_4, operations) from None
+            if (puts := decode_puts([failed.operation])) and puts[0].level() > 1:
+                raise _explained(failed, _NEEDS_LEVEL.format(puts[0].level()), operations) from None
         # Not only after `id_used`: a repeated transaction can fail earlier, at a condition that it has made false.
         if failed.result["reason"] == "requirement_failed" and (earlier := _find_earlier(client, operations)):
             if options.get("wait") == "certified":
@@ -56,6 +57,9 @@ def submit(client: quipu.Client, *parts: Operations, **options: Unpack[Options])
             if earlier:
                 return earlier
         elif failed.detail != "id_used":
+            if failed.result["reason"] == "requirement_failed" and failed.operation and not failed.detail:
+                if any(put.replaces(failed.operation) for put in decode_puts(operations)):
+                    raise _explained(failed, _ALLOWANCE_CHANGED, operations) from None
             raise
         raise _explained(failed, _ID_USED, operations) from None
     return {"id": result["id"], "height": result["height"], "position": result["position"], "repeated": False}
@@ -76,7 +80,7 @@ def _submit_with_current_issuers(client: quipu.Client, operations: list[Operatio
             if asset is None or asset.later_issuer in (None, former):
                 raise
             # With a new guard, an issue would spend the former issuer's own money.
-            if any(put.kind == "transfer" and put.content.payer == former for put in puts):
+            if any(put.kind in ("transfer", "draw") and put.content.payer == former for put in puts):
                 raise _explained(failed, "the payer is no longer the asset's issuer", operations) from None
             operations = [issuer_guard(namespace, name, asset.issuer) if old in cause else old for old in operations]
     return client.submit(operations, **options)

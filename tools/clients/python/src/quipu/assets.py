@@ -34,6 +34,7 @@ from quipu._owners import Directory, account_text, checked_name, explicit_text, 
 from quipu._submit import Options, read_instruction, refuse_asyncio, submit
 from quipu.responses import (
     AccountRecord,
+    Allowance,
     Applied,
     AssetRecord,
     Hold,
@@ -120,6 +121,39 @@ class Asset:
         """Pays at once. The payer's owner can use `id`, such as an invoice's number, once in the namespace."""
         return submit(self.client, self.operations.transfer(amount, payee=payee, id=id, payer=payer), **options)
 
+    def allow(
+        self,
+        limit: Amount,
+        *,
+        spender: str,
+        deadline: datetime | int,
+        id: str,
+        account: str | None = None,
+        replaces: Allowance | None = None,
+        **options: Unpack[Options],
+    ) -> Applied:
+        """Lets `spender` draw up to `limit` from an account until `deadline`. Only the account's owner can.
+
+        It replaces the spender's allowance, and raises `quipu.Failed` if that has changed since this call read it. If
+        the new limit depends on an item of `allowances`, pass that as `replaces`, to cover the time since then too."""
+        operations = self.operations.allow(
+            limit, spender=spender, deadline=deadline, id=id, account=account, replaces=replaces
+        )
+        return submit(self.client, operations, **options)
+
+    def revoke(
+        self, spender: str, *, account: str | None = None, id: str | None = None, **options: Unpack[Options]
+    ) -> Applied:
+        """Ends an allowance. Raises `UnknownRecord` if there is none, unless `id` shows that this is a repetition."""
+        return submit(self.client, self.operations.revoke(spender, account=account, id=id), **options)
+
+    def draw(
+        self, amount: Amount, *, payer: str, payee: str, id: str, spender: str | None = None, **options: Unpack[Options]
+    ) -> Applied:
+        """Pays out of an allowance on the account `payer`. `id` belongs to `spender`, by default the signing member."""
+        operations = self.operations.draw(amount, payer=payer, payee=payee, id=id, spender=spender)
+        return submit(self.client, operations, **options)
+
     def hold(
         self,
         amount: Amount,
@@ -150,8 +184,8 @@ class Asset:
     ) -> Applied:
         """Pays back `amount` of a transfer or a post, or all that has not been refunded. Only its payee's owner can.
 
-        `payment` and `owner` are its id and the owner of that id, as in a statement: the payer's for a transfer, and
-        the payee's for a post. `id` is that of the refund."""
+        `payment` and `owner` are its id and the owner of that id, as in a statement: the payer's for a transfer, the
+        spender for a draw, and the payee's for a post. `id` is that of the refund."""
         return submit(self.client, self.operations.refund(payment, owner=owner, id=id, amount=amount), **options)
 
     def close(self, account: str | None = None, *, id: str | None = None, **options: Unpack[Options]) -> Applied:
@@ -239,6 +273,11 @@ class Asset:
         """All open holds, or those from or to one account."""
         named = None if account is None else explicit_text(self._directory.account(account))
         return _pages(self.client, f"{self._path}/holds", "holds", at, account=named)
+
+    def allowances(self, account: str | None = None, at: int | str | None = None) -> Iterator[Allowance]:
+        """All allowances, or those on one account, including those that have expired or are used up."""
+        named = None if account is None else explicit_text(self._directory.account(account))
+        return _pages(self.client, f"{self._path}/allowances", "allowances", at, account=named)
 
     def instruction(self, owner: str, id: str) -> StoredInstruction | None:
         """The instruction for which an owner has used `id`, in any asset of the namespace. None if the id is unused."""

@@ -97,9 +97,9 @@ class _InstructionFields(_Parties):
     namespace: str
     owner: str
     id: str
-    kind: _PostingKind | Literal["define", "open", "freeze", "unfreeze", "close", "nominate"]
+    kind: _PostingKind | Literal["define", "open", "freeze", "unfreeze", "close", "nominate", "allow", "revoke"]
     asset: str
-    account: str | None  # the one that is opened, frozen, unfrozen, closed or nominated, or the issuer's in a `define`
+    account: str | None  # the subject of an action that moves no money, or the issuer's in a `define`
     amount: str | None  # None if the decimal places are unknown
     units: str | None  # the amount in the smallest unit
     deadline: str | None
@@ -111,6 +111,7 @@ class _InstructionFields(_Parties):
     status: NotRequired[AccountStatus]  # the one that a `freeze`, an `unfreeze` or a `close` gives the account
     original: NotRequired[str]  # the id of the payment that a `refund` pays back
     original_owner: NotRequired[str]
+    spender: NotRequired[str]  # in an `allow`, a `revoke`, and a `transfer` that is a draw
 
 
 class Instruction(_InstructionFields):
@@ -171,6 +172,16 @@ class Hold(_HoldParties):
     owner: str
     id: str
     amount: str
+    deadline: str
+    version: Version
+
+
+class Allowance(TypedDict):
+    """What `spender` may still draw from `account` before `deadline`."""
+
+    account: str
+    spender: str
+    left: str
     deadline: str
     version: Version
 

@@ -55,7 +55,7 @@ class ShardValue(Value):
 
 class ShardChange(Change):
     shard: str
-    moved: bool  # whether it is part of a move, which is a deletion on one shard and a put on the next
+    moved: bool  # whether it is part of a move (a deletion on one shard and a put on the next), or discards a stale key
 
 
 class Written(NamedTuple):
@@ -274,9 +274,10 @@ class Shards:
             raise quipu.Refused(409, {"code": "wrong_shard", "detail": f"{len(missing)} buckets are not served"})
 
     def _history_on(self, network: str, stored: bytes) -> list[ShardChange]:
-        key, move = quipu._as_data(stored[2:]), ("quipu.system", f"step/move/{self.namespace}")
+        key = quipu._as_data(stored[2:])
+        steps = [("quipu.system", f"step/{kind}/{self.namespace}") for kind in ("move", "discard")]
         changes: list[ShardChange] = []
         for change in self._routes.client(network).history(stored, self.namespace):
-            is_moved = any((first["namespace"], first["key"]) == move for first in (change.get("operations") or [])[:1])
+            is_moved = any((put["namespace"], put["key"]) in steps for put in (change.get("operations") or [])[:1])
             changes.append({**change, "key": key, "shard": network, "moved": is_moved})
         return changes

@@ -12,6 +12,9 @@ class AssetOperations(Wrapper[assets.AssetOperations]):
     open = coroutine(assets.AssetOperations.open)
     issue = coroutine(assets.AssetOperations.issue)
     transfer = coroutine(assets.AssetOperations.transfer)
+    allow = coroutine(assets.AssetOperations.allow)
+    revoke = coroutine(assets.AssetOperations.revoke)
+    draw = coroutine(assets.AssetOperations.draw)
     hold = coroutine(assets.AssetOperations.hold)
     post = coroutine(assets.AssetOperations.post)
     void = coroutine(assets.AssetOperations.void)
@@ -36,6 +39,9 @@ class Asset(Wrapper[assets.Asset]):
     open = coroutine(assets.Asset.open)
     issue = coroutine(assets.Asset.issue)
     transfer = coroutine(assets.Asset.transfer)
+    allow = coroutine(assets.Asset.allow)
+    revoke = coroutine(assets.Asset.revoke)
+    draw = coroutine(assets.Asset.draw)
     hold = coroutine(assets.Asset.hold)
     post = coroutine(assets.Asset.post)
     void = coroutine(assets.Asset.void)
@@ -53,6 +59,7 @@ class Asset(Wrapper[assets.Asset]):
     statement = iterator(assets.Asset.statement)
     accounts = iterator(assets.Asset.accounts)
     holds = iterator(assets.Asset.holds)
+    allowances = iterator(assets.Asset.allowances)
     payments = iterator(assets.Asset.payments)
 
 
