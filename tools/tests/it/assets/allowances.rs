@@ -39,6 +39,11 @@ fn a_spender_draws_within_its_allowance_until_that_is_revoked() {
     bank.refuses(&draw("21"), "exceeds_allowance", "bob may still draw 20.00 EUR");
     assert_has(&bank.text("asset balance alice EUR!"), "20.00 EUR for bob, until ");
     assert_eq!(bank.balance("alice"), "75.00 + 0.00");
+    for account in ["alice", "mint"] {
+        let statement = bank.text(&format!("asset statement {account} EUR!"));
+        assert_has(&statement, "rent (drawn by bob)");
+        assert_eq!(statement.matches("drawn by").count(), 1, "{statement}");
+    }
     check_http(&bank, &granted);
 
     let replaced = bank.ok(GRANT);
@@ -211,7 +216,12 @@ mod full_tier {
         );
         bank.ok("member revoke bob");
         assert_eq!(bank.ok(REVOKE)["previous_allowance"]["left"], "48.00");
+        let balance = "asset balance alice EUR!";
+        assert!(!bank.text(balance).contains("unusable"));
         bank.ok("member revoke alice");
+        assert_has(&bank.text(balance), "(unusable: ");
+        assert_has(&bank.ok(balance)["warnings"].to_string(), "allowances are unusable");
+        bank.fails(1, "member add bob bob.key", "allowances granted by or to it");
         bank.refuses(
             "asset draw 1 --from alice --to mint EUR!",
             "unknown_owner",

@@ -13,7 +13,7 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::state::StateKey;
 use quipu_node::api::http::view::{AccountView, AllowanceView};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::reader::AssetReadArgs;
 use super::statement::read_time;
@@ -84,9 +84,18 @@ impl ShowBalance {
         if allowances.is_none() {
             output.warn("the nodes no longer know the allowances at this height");
         }
+        // The membership is the current one, so it says nothing about an earlier height.
+        let has_left = at.is_none() && !account.owner.is_listed_in(&context.membership);
+        let unusable = has_left.then_some("unusable: the account's owner is no longer in the network");
+        let mark = unusable.map(|text| format!(" ({text})")).unwrap_or_default();
+        let warning = unusable.filter(|_| allowances.as_ref().is_some_and(|all| !all.is_empty()));
+        let json = match warning {
+            Some(text) => with_fields(json, [("warnings", json!([format!("the allowances are {text}")]))]),
+            None => json,
+        };
         let lines = allowances.iter().flatten().map(|(spender, allowance)| {
             let text = allowance_text(&context.show_owner(spender), *allowance, asset, decimals);
-            format!("\nallowance     {text}{caveat}")
+            format!("\nallowance     {text}{mark}{caveat}")
         });
         let lines = String::from_iter(lines);
         let view = |(spender, allowance)| allowance_json(&account, &spender, allowance, decimals, &context.membership);

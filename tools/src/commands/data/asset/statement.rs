@@ -151,7 +151,7 @@ impl Statement {
                 if format == Format::Json && count > 0 {
                     pending.push(',');
                 }
-                pending += &self.render(line, format, decimals, &context.membership);
+                pending += &self.render(&account, line, format, decimals, &context.membership);
                 count = count.saturating_add(1);
             }
             output.bytes(std::mem::take(&mut pending).as_bytes())?;
@@ -238,7 +238,14 @@ impl Statement {
         }
     }
 
-    fn render(&self, line: &StatementLine, format: Format, decimals: Decimals, membership: &Membership) -> String {
+    fn render(
+        &self,
+        account: &Account,
+        line: &StatementLine,
+        format: Format,
+        decimals: Decimals,
+        membership: &Membership,
+    ) -> String {
         let (posting, original) = (&line.posting, line.original.as_ref().map(|original| &original.id));
         let balance = posting.available.saturating_add(posting.held);
         let [amount, balance, available, held] =
@@ -247,10 +254,19 @@ impl Statement {
         let (counterparty, hold) = (posting.counterparty.to_text(membership), posting.hold.as_ref());
         match format {
             Format::Text => {
+                let payer = if posting.amount < 0 {
+                    account
+                } else {
+                    &posting.counterparty
+                };
                 let id = match (hold, original) {
                     (Some(hold), _) => format!("{id} (hold {hold})"),
                     (_, Some(original)) => format!("{id} (for {original})"),
                     _ if posting.kind == PostingKind::Order => format!("{id} (ordered by the issuer)"),
+                    _ if posting.kind == PostingKind::Transfer && posting.id.owner != payer.owner => {
+                        let spender = escape_inline(posting.id.owner.to_text(membership).as_bytes());
+                        format!("{id} (drawn by {spender})")
+                    }
                     _ => id.to_string(),
                 };
                 text_line([

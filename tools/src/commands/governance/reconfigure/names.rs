@@ -47,7 +47,7 @@ pub(super) fn reuse_text(owner: &Owner) -> String {
     };
     format!(
         "reuses the name of the former {kind} '{}': its new holder gets every key and account that the former one \
-         owned",
+         owned, and the allowances granted by or to it",
         owner.name()
     )
 }

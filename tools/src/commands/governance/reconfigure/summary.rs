@@ -232,8 +232,9 @@ impl DescribeRequest for RequestBundle {
             }
             if request.level >= Level::APPLICATIONS {
                 lines.push(
-                    "update mirrors, gateways and the administrators' programs first; level 6 also adds fields to posts \
-                     and refunds, and `quipu rules check` shows the rules that could notice"
+                    "update mirrors, gateways, programs that create intents and the administrators' programs first; \
+                     level 6 also adds fields to posts and refunds, and `quipu rules check` shows the rules that could \
+                     notice"
                         .to_owned(),
                 );
             }
