@@ -81,6 +81,9 @@ class Allowances(unittest.TestCase):
             ann, ben = (aio.Asset(aio.Client(NODE, key=one.client.key), "cash", one.name) for one in blocking)
             await ann.allow(3, spender="development", deadline=2**52, id="py-all")
             await ben.draw(1, **DRAW, spender="development", id="py-all")
+            self.assertTrue((await ben.draw(1, **DRAW, id="py-all"))["repeated"])
+            with self.assertRaisesRegex(quipu.Failed, "already used this id"):
+                await ben.draw(2, **DRAW, id="py-all")
             self.assertEqual([one["left"] async for one in ann.allowances()], ["2.00"])
             await ann.revoke("development")
             self.assertEqual([one async for one in ann.allowances()], [])

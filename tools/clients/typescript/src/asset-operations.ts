@@ -173,9 +173,9 @@ export class AssetOperations {
   }
 
   async draw(amount: Amount, { payer, payee, id, spender }: DrawOptions): Promise<Operation[]> {
-    const directory = this.#directory;
-    const owner = spender === undefined ? (await directory.signer()).member : await directory.owner(spender);
-    return this.#pay("draw", owner, id, amount, await directory.account(payer), payee);
+    const account = await this.#directory.account(payer);
+    const owner = await (spender === undefined ? this.#defaultSpender(id, account) : this.#directory.owner(spender));
+    return this.#pay("draw", owner, id, amount, account, payee);
   }
 
   async hold(amount: Amount, { payer, payee, id, deadline }: HoldOptions): Promise<Operation[]> {
@@ -295,6 +295,16 @@ export class AssetOperations {
   async #earlierUses(id: string, { laterIssuer }: Guarded) {
     const owners = laterIssuer && this.#client.publicKey ? Object.values(await this.#directory.signer()) : [];
     return (await Promise.all(owners.map((owner) => this.#stored({ owner, id })))).flatMap((use) => use ?? []);
+  }
+
+  /** The spender of an earlier draw with this id and payer, so that the id pays once, or else the signer. */
+  async #defaultSpender(id: string, payer: Account): Promise<Owner> {
+    const { member, organisation } = await this.#directory.signer();
+    for (const owner of [member, organisation]) {
+      const action = (await this.#stored({ owner, id: checkedName(id, "an id") }))?.action;
+      if (action?.[0] === "draw" && isSameAccount(action[1].payer, payer)) return owner;
+    }
+    return member;
   }
 
   async #account(text: string | undefined): Promise<Account> {

@@ -55,6 +55,8 @@ test("an allowance is granted, drawn and revoked once", live, async () => {
   }
   await ann.allow(3n, grant("ts-all", { spender: "development" }));
   await ben.draw(1n, debit("ts-all", { spender: "development" }));
+  assert.ok((await ben.draw(1n, debit("ts-all"))).repeated);
+  await assert.rejects(ben.draw(2n, debit("ts-all")), { detail: "id_used" });
   assert.equal(await left(ann), "2.00");
 });
 

@@ -101,8 +101,9 @@ class AssetOperations:
         return self._instruct(payer[0], id, ("allow", (payer, party, None)), asset)
 
     def draw(self, amount: Amount, *, payer: str, payee: str, id: str, spender: str | None = None) -> list[Operation]:
-        owner = self._directory.signer()[0] if spender is None else self._directory.owner(spender)
-        return self._pay("draw", owner, id, amount, self._directory.account(payer), payee)
+        account = self._directory.account(payer)
+        owner = self._default_spender(id, account) if spender is None else self._directory.owner(spender)
+        return self._pay("draw", owner, id, amount, account, payee)
 
     def hold(
         self, amount: Amount, *, payee: str, id: str, deadline: datetime | int, payer: str | None = None
@@ -202,6 +203,14 @@ class AssetOperations:
         be unused for the new issuer, so the ledger alone would let a repetition pay twice."""
         owners = self._directory.signer() if asset.later_issuer and self._client.key else ()
         return filter(None, (self._stored(owner, id, kind) for owner in owners))
+
+    def _default_spender(self, id: str, payer: Account) -> Owner:
+        """The spender of an earlier draw with this id and payer, so that the id pays once, or else the signer."""
+        owners = self._directory.signer()
+        for owner in owners:
+            if (stored := self._stored(owner, checked_name(id, "an id"), "draw")) and stored.content.payer == payer:
+                return owner
+        return owners[0]
 
     def _account(self, text: str | None) -> Account:
         return (self._directory.signer()[0], None) if text is None else self._directory.account(text)
