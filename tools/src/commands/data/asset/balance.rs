@@ -13,7 +13,7 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::policy::{Name, Owner, Policy};
 use quipu_ledger::state::StateKey;
 use quipu_node::api::http::view::{AccountView, AllowanceView};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::reader::AssetReadArgs;
 use super::statement::read_time;
@@ -90,7 +90,7 @@ impl ShowBalance {
         let mark = unusable.map(|text| format!(" ({text})")).unwrap_or_default();
         let warning = unusable.filter(|_| allowances.as_ref().is_some_and(|all| !all.is_empty()));
         let json = match warning {
-            Some(text) => with_fields(json, [("warnings", json!([format!("the allowances are {text}")]))]),
+            Some(text) => with_fields(json, [("warnings", [format!("the allowances are {text}")].into())]),
             None => json,
         };
         let lines = allowances.iter().flatten().map(|(spender, allowance)| {
