@@ -2244,7 +2244,7 @@ SystemStep = enum(
         proof=blob,
         record=ShardRecord,
     ),
-    discard=structure(namespace=namespace, done=at_most(128, Bucket), rest=BucketSet),
+    discard=structure(namespace=namespace, done=at_most(64, Bucket), rest=BucketSet),
 )
 
 

@@ -387,7 +387,7 @@ fn discards(ledger: &mut Ledger) {
     });
     let operations = step.operations(ledger.tip.network(), &|_| None);
     ledger.store_values("0");
-    ledger.measure("discards of 128 buckets, out of turn", &[], |_| operations.clone());
+    ledger.measure("discards of 64 buckets, out of turn", &[], |_| operations.clone());
 }
 
 fn intents(ledger: &mut Ledger) {

@@ -128,7 +128,7 @@ pub const LEVEL_6_RULE_BASE_STEPS: u64 = 4_000;
 pub const RULE_STEPS_PER_BYTE: u64 = 4;
 
 /// The most buckets that one discard step declares empty. Each costs two seeks, even if the step fails.
-pub const MAX_DISCARD_BUCKETS: usize = 128;
+pub const MAX_DISCARD_BUCKETS: usize = 64;
 
 /// The maximum number of witnesses in a policy, and of entries in a file of cosignatures.
 pub const MAX_WITNESSES: usize = 32;

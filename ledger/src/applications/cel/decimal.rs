@@ -77,7 +77,7 @@ impl Decimal {
         }
         // Division is slow, so search for the number of zeros. Each of them implies a trailing zero bit.
         for zeros in [32, 16, 8, 4, 2, 1] {
-            if magnitude & 1 == 1 {
+            if magnitude & 1 == 1 || !magnitude.is_multiple_of(5) {
                 break;
             }
             if i64::from(magnitude.trailing_zeros()) >= zeros

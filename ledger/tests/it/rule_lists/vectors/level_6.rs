@@ -188,7 +188,7 @@ fn malformed() -> Vec<Value> {
     assert!(asset::decode::<Instruction>(&granting(1)).is_ok());
     let discarding = |count| codec::encode(&discard(&Vec::from_iter(Bucket::all().take(count)), &[]));
     let decodes = |count| codec::decode::<Step>(&discarding(count), 4096).is_ok();
-    assert_eq!([128, 129].map(decodes), [true, false]);
+    assert_eq!([64, 65].map(decodes), [true, false]);
     vec![
         instruction("a limit of zero", granting(0)),
         instruction("a limit of 39 digits", granting(10_u128.pow(38))),
@@ -196,7 +196,7 @@ fn malformed() -> Vec<Value> {
             "an unknown action",
             codec::encode(&("EUR", 14_u8, payment("alice", "bob", 1))),
         ),
-        rejected::<Step>("SystemStep", "129 buckets that are done", &discarding(129)),
+        rejected::<Step>("SystemStep", "65 buckets that are done", &discarding(65)),
     ]
 }
 
