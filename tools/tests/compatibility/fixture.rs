@@ -48,6 +48,7 @@ archives! {
     level_5_5be288a = ("5be288a-level-5", 2);
     store_5_6_5be288a = ("5be288a-store-5-6", 2);
     services_5be288a = ("5be288a-services", 2);
+    level_6 = ("4dd8a8c-level-6", 2);
 }
 
 /// A private copy of one archive. `make-fixtures.sh` lists its contents.

@@ -50,6 +50,7 @@ mod json;
 mod level_1;
 mod level_4;
 mod level_5;
+mod level_6;
 mod levels_2_3;
 mod payments;
 mod released;

@@ -25,7 +25,7 @@ pub(crate) struct Release {
 pub(crate) const LATEST: Release = Release {
     commit: "5be288a",
     store_format: 5,
-    // These need a release that lacks some of today's protocol levels.
+    // These need a release that lacks protocol level 4.
     skipped_tests: &[
         "released::levels::",
         "released::system::",
