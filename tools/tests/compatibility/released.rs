@@ -12,6 +12,7 @@ mod archive;
 mod cli;
 mod clients;
 mod differential;
+mod level_6;
 mod levels;
 mod linked;
 mod load;

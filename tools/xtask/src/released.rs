@@ -37,13 +37,18 @@ pub(crate) const ALL: [Release; 3] = [
     Release {
         commit: "cee339a",
         store_format: 3,
-        skipped_tests: &["released::differential::", "released::linked::", "released::private::"],
+        skipped_tests: &[
+            "released::differential::",
+            "released::level_6::",
+            "released::linked::",
+            "released::private::",
+        ],
     },
     Release {
         commit: "f71a5ca",
         store_format: 3,
-        // These need a release that does not know protocol levels.
-        skipped_tests: &["released::levels::", "released::system::"],
+        // These need a release that does not know protocol levels, or one of level 5.
+        skipped_tests: &["released::levels::", "released::system::", "released::level_6::"],
     },
     LATEST,
 ];
