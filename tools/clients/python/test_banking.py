@@ -184,6 +184,9 @@ class Live(unittest.TestCase):
         within = [line for line in lines if since <= int(line["time"]) < until]
         self.assertEqual(list(bob.statement("bob", **period)), within)
         self.assertEqual(list(bob.statement("bob", **period, reverse=True)), within[::-1])
+        totals = ["0.00"] + [line["balance"] for line in lines]
+        balances = tuple(totals[sum(int(line["time"]) < time for line in lines)] for time in (since, until))
+        self.assertEqual(alice.statement_balances("bob", **period), balances)
         for name, value in [("since", "today"), ("until", datetime.now()), ("reverse", "no"), ("after", "x")]:
             self.assertRaisesRegex(quipu.Error, f"^{name} ", bob.statement, "bob", **{"reverse": True, name: value})
         record = bytes.fromhex(alice.balance("bob")["record_key"]), "bank.balance"

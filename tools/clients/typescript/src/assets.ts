@@ -221,12 +221,11 @@ export class Asset {
 
   /** An account's postings up to one height, by default oldest first. Throws `Refused` if it was never opened. */
   async *statement(account: string, options: StatementOptions = {}): AsyncGenerator<Posting> {
-    const { at, after, since, until, reverse } = options;
+    const { at, after, reverse } = options;
     const query = {
       at,
       ...reverseQuery(reverse),
-      ...(since !== undefined && { since: String(toMilliseconds(since, "since")) }),
-      ...(until !== undefined && { until: String(toMilliseconds(until, "until")) }),
+      ...periodQuery(options),
       // In reverse, the node's `after` would select the older blocks.
       ...(after !== undefined && !reverse && { after: `${after}.${LAST_POSITION}` }),
     };
@@ -236,6 +235,17 @@ export class Asset {
       if (reverse && BigInt(posting.version.height) <= BigInt(after ?? 0)) return;
       yield posting;
     }
+  }
+
+  /** The opening and the closing balance of a statement. Each is null if the node cannot tell. */
+  async statementBalances(
+    account: string,
+    options: Pick<StatementOptions, "at" | "since" | "until"> = {},
+  ): Promise<[opening: string | null, closing: string | null]> {
+    const path = `${this.#path}/accounts/${segment(await this.#explicit(account))}/statement`;
+    const query = { at: options.at, reverse: "true", limit: "1", ...periodQuery(options) };
+    const page = await this.client.ask<{ [_ in "opening_balance" | "closing_balance"]?: string | null }>(path, query);
+    return [page.opening_balance ?? null, page.closing_balance ?? null];
   }
 
   /** All accounts, or those of one owner, at one height. */
@@ -354,4 +364,11 @@ async function* pages<T>(client: Client, path: string, field: string, query: Rec
     page = await client.ask<Page>(path, { ...query, after: next });
     if (page.height !== height) throw new Error(`a list at height ${height} got a page of height ${page.height}`);
   }
+}
+
+function periodQuery({ since, until }: StatementOptions): Record<string, string> {
+  return {
+    ...(since !== undefined && { since: String(toMilliseconds(since, "since")) }),
+    ...(until !== undefined && { until: String(toMilliseconds(until, "until")) }),
+  };
 }

@@ -174,6 +174,8 @@ test("statements and histories are filtered and reversed across pages", live, as
   const within = lines.filter(({ time }) => since <= Number(time) && Number(time) < until);
   assert.deepEqual(await statement({ since, until }), within);
   assert.deepEqual(await statement({ since, until, reverse: true }), within.toReversed());
+  const before = (end) => lines.findLast(({ time }) => Number(time) < end)?.balance ?? "0.00";
+  assert.deepEqual(await bob.statementBalances("bob", { since, until }), [since, until].map(before));
   for (const [name, value] of Object.entries({ since: "today", until: new Date(NaN), reverse: "no", after: "x" })) {
     await assert.rejects(statement({ reverse: true, [name]: value }), new RegExp(`Error: ${name} must`));
   }

@@ -253,8 +253,7 @@ class Asset:
         `after` selects the blocks after that height. `since` (inclusive) and `until` (exclusive) are datetimes, or
         milliseconds since 1970."""
         start = None if quipu._checked_height(after, "after") is None else f"{after}.{_LAST_POSITION}"
-        times = {"since": since, "until": until}
-        period = {name: milliseconds(time, name) for name, time in times.items() if time is not None}
+        period = _period(since=since, until=until)
         path = f"{self._account_path(account)}/statement"
         if not quipu._checked_flag(reverse, "reverse"):
             return _pages(self.client, path, "postings", at, after=start, **period)
@@ -263,6 +262,19 @@ class Asset:
         # In reverse, the node's `after` would select the older blocks.
         postings = _pages(self.client, path, "postings", at, reverse="true", **period)
         return takewhile(lambda posting: int(posting["version"]["height"]) > int(after or 0), postings)
+
+    def statement_balances(
+        self,
+        account: str,
+        at: int | str | None = None,
+        *,
+        since: datetime | int | None = None,
+        until: datetime | int | None = None,
+    ) -> tuple[str | None, str | None]:
+        """The opening and the closing balance of a statement. Each is None if the node cannot tell."""
+        path, period = f"{self._account_path(account)}/statement", _period(since=since, until=until)
+        page = self.client.ask(path, at=quipu._checked_height(at, "at"), reverse="true", limit=1, **period)
+        return page.get("opening_balance"), page.get("closing_balance")
 
     def accounts(self, owner: str | None = None, at: int | str | None = None) -> Iterator[AccountRecord]:
         """All accounts, or those of one owner, at one height."""
@@ -353,6 +365,10 @@ class Asset:
 
     def _account_path(self, account: str) -> str:
         return f"{self._path}/accounts/{segment(explicit_text(self._directory.account(account)))}"
+
+
+def _period(**times: datetime | int | None) -> dict[str, Any]:
+    return {name: milliseconds(time, name) for name, time in times.items() if time is not None}
 
 
 def _pages(client: quipu.Client, path: str, field: str, at: int | str | None, **query: Any) -> Iterator[Any]:

@@ -56,6 +56,7 @@ class Asset(Wrapper[assets.Asset]):
     balance = coroutine(assets.Asset.balance)
     proven_balance = coroutine(assets.Asset.proven_balance)
     instruction = coroutine(assets.Asset.instruction)
+    statement_balances = coroutine(assets.Asset.statement_balances)
     statement = iterator(assets.Asset.statement)
     accounts = iterator(assets.Asset.accounts)
     holds = iterator(assets.Asset.holds)
