@@ -13,7 +13,7 @@ pub(super) fn check_description(gateway: &Gateway) {
     assert!(answers["200"]["headers"]["Idempotent-Replayed"].is_object());
     assert!(answers["503"]["headers"]["Retry-After"].is_object());
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
-        let is_request = ["RequestedOperation", "TrialOperation"].contains(&name.as_str());
+        let is_request = ["RequestedOperation", "TrialOperation", "TrialRequest"].contains(&name.as_str());
         assert!(is_request || !has_optional_text(schema), "{name} must use NullableText");
     }
     for (path, item) in document["paths"].as_object().unwrap() {

@@ -38,8 +38,10 @@ fn the_tools_use_the_level_that_the_ledger_uses() {
         &set(&network, "default", check, &test).expect(1).err,
         "they ran at protocol level 5",
     );
-    network.ok("rules test rules.toml");
+    let warnings = || network.ok("rules test rules.toml")["warnings"].to_string();
+    assert_has(&warnings(), "passes at protocol level 6, but not at 5");
     set(&network, "default", check, &test.replace("pass", "r")).expect(0);
+    assert_has(&warnings(), "passes at protocol level 5, but not at 6");
     network.ok(&format!("tx put k {large}"));
     let refused = refused_by(network.run("tx delete k"), "r");
     assert_has(&refused.error().1, "no effect: evaluation error (old: the budget");

@@ -89,10 +89,27 @@ pub(super) fn run_tests(file: &RuleFile, level: Level) -> Vec<TestView> {
     file.tests.iter().map(run).collect()
 }
 
+/// Runs the tests at the lowest level that the rules need, or at the highest if more pass there. Also returns a warning
+/// if the level decides a result.
+fn run_at_best_level(file: &RuleFile) -> (Vec<TestView>, Option<String>) {
+    let mut runs = [file.rules.level(), Level::HIGHEST].map(|level| (level, run_tests(file, level)));
+    runs.sort_by_key(|(_, tests)| tests.iter().filter(|test| !test.ok).count());
+    let [(level, tests), (other_level, others)] = runs;
+    let differing = tests.iter().zip(others).find(|(test, other)| test.ok && !other.ok);
+    let warning = differing.map(|(test, _)| {
+        format!(
+            "the test on line {} passes at protocol level {level}, but not at {other_level}; `quipu network status` \
+             shows your chain's level",
+            test.line
+        )
+    });
+    (tests, warning)
+}
+
 impl Test {
     pub(super) fn run(&self, output: Output) -> Result<(), CliError> {
         let file = RuleFile::read(&self.file, &self.namespace)?;
-        let (tests, list) = (run_tests(&file, Level::HIGHEST), file.rules.list());
+        let ((tests, level_warning), list) = (run_at_best_level(&file), file.rules.list());
         let [passed, failed] = [true, false].map(|ok| tests.iter().filter(|test| test.ok == ok).count());
         let lines = String::from_iter(tests.iter().map(|test| format!("{}\n", test.text)));
         let text = format!(
@@ -107,6 +124,7 @@ impl Test {
             warnings: [
                 bypass_warnings(list),
                 file.warnings(file.implied_policy(), Level::HIGHEST),
+                Vec::from_iter(level_warning),
             ]
             .concat(),
             tests,
