@@ -1,4 +1,4 @@
-//! The index's two files in a store's directory: the [cache], and a checkpoint of all that the index keeps
+//! The index's two files in a store's directory: the cache, and a checkpoint of all that the index keeps
 //! in memory. Both are disposable.
 //!
 //! The checkpoint is a list of frames: a [`Header`], each subtree, the first key and the slots of each leaf, and the
