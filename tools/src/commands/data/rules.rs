@@ -35,7 +35,8 @@ pub(crate) enum RulesCommand {
     ///
     /// Each `[[test]]` has a `name`, a write (`key` with `old` and `new`, with `old_owner` and `owner`, or with
     /// `payment`) or a list of `writes`, optionally `sender`, `time`, `memo` and `state`, and `expect`: "pass", or the name
-    /// of the first rule that refuses. The tests run at the highest protocol level. Exits with code 1 on a mismatch.
+    /// of the first rule that refuses. The tests run at the lowest protocol level that the rules need, or at the highest
+    /// if more pass there. Exits with code 1 on a mismatch.
     Test(test::Test),
     /// List the stored values that the rules cannot handle, and send nothing.
     ///
