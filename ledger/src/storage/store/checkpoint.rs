@@ -55,7 +55,7 @@ impl Store {
     }
 
     /// Assigns the store in `dir` to a new `incarnation`, and clears the old one's vote, start counter, recovery
-    /// target, last signed block and peer watermarks.
+    /// target, last signed block, lock and peer watermarks.
     ///
     /// # Errors
     /// Like [`Self::open`], or if the write fails.
@@ -65,7 +65,7 @@ impl Store {
         let family = database.family(Family::Meta)?;
         let mut batch = WriteBatch::default();
         batch.put_cf(family, meta::INCARNATION, incarnation.0);
-        for key in [meta::START, meta::RECOVER, meta::SIGNED] {
+        for key in [meta::START, meta::RECOVER, meta::SIGNED, meta::LOCK] {
             batch.delete_cf(family, key);
         }
         for peer in store.peer_watermarks()?.into_keys() {

@@ -226,14 +226,15 @@ impl Store {
         Ok(())
     }
 
-    /// Copies the Raft state (vote, start counter, recovery target, last signed block and peer watermarks) from the
-    /// store that this one replaces, and marks the tip as committed.
+    /// Copies the engine's state (vote, start counter, recovery target, last signed block, lock and peer watermarks)
+    /// from the store that this one replaces, and marks the tip as committed.
     pub(crate) fn copy_raft_state(&self, source: &Self) -> Result<(), StoreError> {
         let database = &self.0.database;
         let family = database.family(Family::Meta)?;
         let mut batch = WriteBatch::default();
         let is_raft_state = |key: &[u8]| {
-            [meta::VOTE, meta::START, meta::RECOVER, meta::SIGNED].contains(&key) || key.starts_with(meta::PROMISE)
+            [meta::VOTE, meta::START, meta::RECOVER, meta::SIGNED, meta::LOCK].contains(&key)
+                || key.starts_with(meta::PROMISE)
         };
         for record in self.records(Family::Meta)? {
             let (key, _) = record?;

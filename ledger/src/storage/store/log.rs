@@ -129,12 +129,29 @@ impl Store {
     /// # Errors
     /// Any error poisons the store. The process should report it and exit.
     pub fn write_log(&self, changes: &[LogChange], sync: bool) -> Result<(), StoreError> {
-        self.check_writable()?;
-        self.write_changes(changes, sync).map_err(|error| self.poison(error))
+        self.write_log_with_lock(changes, None, sync)
     }
 
-    fn write_changes(&self, changes: &[LogChange], sync: bool) -> Result<(), StoreError> {
+    /// Like [`Self::write_log`]. If `lock` is given, the same batch replaces [`Self::lock`] with it.
+    ///
+    /// # Errors
+    /// Any error poisons the store. The process should report it and exit.
+    pub fn write_log_with_lock(
+        &self,
+        changes: &[LogChange],
+        lock: Option<&[u8]>,
+        sync: bool,
+    ) -> Result<(), StoreError> {
+        self.check_writable()?;
+        self.write_changes(changes, lock, sync)
+            .map_err(|error| self.poison(error))
+    }
+
+    fn write_changes(&self, changes: &[LogChange], lock: Option<&[u8]>, sync: bool) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
+        if let Some(lock) = lock {
+            batch.put_cf(self.0.database.family(Family::Meta)?, meta::LOCK, lock);
+        }
         let mut tip = self.tip();
         // The blocks appended in this batch, which a later truncation in the same batch cannot read from the database.
         let mut appended: BTreeMap<Height, BlockId> = BTreeMap::new();
@@ -441,6 +458,15 @@ impl Store {
     /// If the record is corrupt.
     pub fn signed(&self) -> Result<Option<SignedRecord>, StoreError> {
         read_meta(&self.0.database, meta::SIGNED, |bytes| codec::decode(bytes, 96))
+    }
+
+    /// The BFT engine's lock: the encoded certificate of the block that the node votes for. The store does not
+    /// interpret it.
+    ///
+    /// # Errors
+    /// If the database fails.
+    pub fn lock(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.0.database.get(Family::Meta, meta::LOCK)
     }
 
     /// The recorded watermarks of peers, by slot.

@@ -147,6 +147,8 @@ pub mod meta {
     pub const RECOVER: &[u8] = b"recover";
     /// Encoding of [`super::SignedRecord`]. Absent if the node has never signed.
     pub const SIGNED: &[u8] = b"signed";
+    /// The BFT engine's lock, with its certificate. Absent if the node has never locked a block.
+    pub(crate) const LOCK: &[u8] = b"lock";
     /// Encoding of [`crate::store::Gap`], the heights that await backfill. Absent if there are none.
     pub const GAP: &[u8] = b"gap";
     /// The first height whose body was not pruned: 8 bytes, big-endian. Absent if nothing was pruned.
