@@ -6,7 +6,7 @@
 
 mod ack_bypass;
 pub mod durability_barrier;
-mod misbehaviour;
+pub(crate) mod misbehaviour;
 pub mod peer_inbound;
 mod status;
 pub(crate) mod validation_queues;
@@ -28,8 +28,9 @@ use tokio::sync::oneshot;
 
 use crate::clock::{self, MonotonicClock, SystemEntropy};
 use crate::event_loop::durability_barrier::DurabilityBarrier;
+use crate::event_loop::misbehaviour::LogThrottle;
 use crate::evidence::equivocation::EvidenceCandidate;
-use crate::inbox::{EventBatch, ExitReason, Inbox, LoopEvent, PeerInput};
+use crate::inbox::{EventBatch, ExitReason, Inbox, LoopEvent, PeerInput, QueuedPeerInput};
 use crate::limits::{ADMIT_AGAIN_MS, SUBMIT_WAIT, TICK_MS};
 use crate::membership::{MembershipAt, MembershipEffect, MembershipPublisher};
 use crate::mempool::admission;
@@ -109,6 +110,7 @@ pub struct EventLoop {
     logged_role: Option<(Role, Term, Option<Slot>)>,
     /// Whether this node's clock was last logged as being too far from its peers' clocks.
     clock_wrong: bool,
+    misbehaviour_log: LogThrottle,
 }
 
 /// A shutdown in progress.
@@ -142,6 +144,7 @@ impl EventLoop {
             must_restart: false,
             logged_role: None,
             clock_wrong: false,
+            misbehaviour_log: LogThrottle::default(),
         }
     }
 
@@ -154,7 +157,7 @@ impl EventLoop {
     }
 
     /// Like [`Self::run`], and also takes the inputs from the validation thread.
-    pub(crate) fn run_with(mut self, inbox: &Inbox, peers: &Receiver<PeerInput>) -> Result<ExitReason, String> {
+    pub(crate) fn run_with(mut self, inbox: &Inbox, peers: &Receiver<QueuedPeerInput>) -> Result<ExitReason, String> {
         let mut last_tick = self.clock.now();
         loop {
             let batch = inbox.wait(
@@ -171,7 +174,7 @@ impl EventLoop {
             let mut actions = Vec::new();
             let mut input_count = u64::try_from(events.len().saturating_add(from_peers.len())).unwrap_or(u64::MAX);
             events.into_iter().for_each(|event| self.on_event(event, &mut actions));
-            for input in from_peers {
+            for (input, _permit) in from_peers {
                 self.on_peer_input(input, &mut actions);
             }
             if let Some(admitted) = admitted {
@@ -393,7 +396,7 @@ impl EventLoop {
                 self.handles.status.set_certified(certificate.height);
                 self.send_or_halt(|handles| handles.log.send(LogTask::Certify(certificate)).is_ok());
             }
-            Action::Evidence(evidence) => Self::log_conflicting_blocks(&evidence),
+            Action::Evidence(evidence) => self.log_conflicting_blocks(&evidence),
             Action::Distrusted { leader, said: header } => self.report_wrong_result(leader, header),
             Action::Contradicted(fork) => {
                 if let Some(reason) = fork.report(&self.handles.store) {

@@ -11,7 +11,7 @@ use crossbeam_channel::{Receiver, Select};
 use quipu_consensus::input::SessionId;
 use quipu_crypto::id::Slot;
 use quipu_ledger::membership::SignedRequest;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::evidence::equivocation::EvidenceCandidate;
 use crate::limits::MAX_EVENTS_PER_ITERATION;
@@ -62,6 +62,9 @@ pub(crate) enum PeerInput {
     },
 }
 
+/// A [`PeerInput`] with the part of its peer's quota that it holds until the event loop has handled it.
+pub(crate) type QueuedPeerInput = (PeerInput, Option<OwnedSemaphorePermit>);
+
 impl From<Event> for PeerInput {
     fn from(event: Event) -> Self {
         Self::Event(LoopEvent::Replica(event))
@@ -83,7 +86,7 @@ pub(crate) struct EventBatch {
     /// The events in arrival order, at most [`MAX_EVENTS_PER_ITERATION`].
     pub(crate) events: Vec<LoopEvent>,
     /// The inputs from peers in arrival order, with the same limit.
-    pub(crate) from_peers: Vec<PeerInput>,
+    pub(crate) from_peers: Vec<QueuedPeerInput>,
     pub(crate) admitted: Option<AdmittedBatch>,
 }
 
@@ -92,7 +95,7 @@ impl Inbox {
     /// taken only if `with_transactions` is set. Returns `None` if every event sender is dropped.
     pub(crate) fn wait(
         &self,
-        peers: &Receiver<PeerInput>,
+        peers: &Receiver<QueuedPeerInput>,
         timeout: Duration,
         with_transactions: bool,
     ) -> Option<EventBatch> {
@@ -143,7 +146,11 @@ mod tests {
         let turns = 40;
         let reasons = || (0..(turns + 1) * MAX_EVENTS_PER_ITERATION).map(|number| number.to_string());
         reasons().for_each(|reason| tell.send(LoopEvent::Broken(reason)).unwrap());
-        reasons().for_each(|reason| validated.send(PeerInput::Event(LoopEvent::Broken(reason))).unwrap());
+        reasons().for_each(|reason| {
+            validated
+                .send((PeerInput::Event(LoopEvent::Broken(reason)), None))
+                .unwrap();
+        });
         for _ in 0..turns {
             let (transactions, since) = (Vec::new(), Instant::now());
             admit.send(AdmittedBatch { transactions, since }).unwrap();
@@ -155,7 +162,7 @@ mod tests {
             assert_eq!(mail.admitted.is_some(), with_transactions, "turn {turn}");
             assert_eq!(mail.events.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
             assert_eq!(mail.from_peers.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
-            for ((event, input), expected) in mail.events.into_iter().zip(mail.from_peers).zip(&mut expected) {
+            for ((event, (input, _)), expected) in mail.events.into_iter().zip(mail.from_peers).zip(&mut expected) {
                 assert!(matches!(input, PeerInput::Event(LoopEvent::Broken(reason)) if reason == expected));
                 assert!(matches!(event, LoopEvent::Broken(reason) if reason == expected));
             }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quipu_consensus::engine::EngineSettings;
-use quipu_ledger::limits::{BLOCK_CUT_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_TRANSACTION_BYTES};
+use quipu_ledger::limits::{
+    BLOCK_CUT_BYTES, MAX_BLOCK_BYTES, MAX_BLOCK_TRANSACTIONS, MAX_NODES, MAX_TRANSACTION_BYTES,
+};
 
 #[doc(hidden)]
 pub use crate::compat::in_limits::*;
@@ -97,11 +99,11 @@ pub const ADMISSION_BATCH: usize = 512;
 /// An admission batch ends with the transaction that brings it to this size, in bytes. The limit is needed because a
 /// batch that has left the ingress queue counts against no quota.
 pub const ADMISSION_BATCH_BYTES: usize = 1024 * 1024;
-/// The capacity of the queue of peer frames that await validation.
-///
-/// It is small because each entry may be a frame of the maximum size. A full queue applies backpressure to the peers'
-/// streams.
+/// The number of frames of the maximum size that all peers together can have queued for validation or the event loop.
 pub const PEER_QUEUE: usize = 64;
+/// The number of events that one peer can have queued for validation or the event loop. A large frame counts as several,
+/// and one of the maximum size as all of them. A full quota applies backpressure to that peer's streams.
+pub(crate) const PEER_QUOTA_EVENTS: usize = 32;
 /// The capacity of the queue of candidates for the evidence thread.
 pub const EVIDENCE_QUEUE: usize = 64;
 /// The capacity of the event loop's event queue.
@@ -171,6 +173,7 @@ const _: () = assert!(CACHED_TRANSACTIONS >= MEMPOOL_CAPACITY.items);
 // A client that is told to retry does so before the node would forward the transaction again to an unresponsive leader.
 const _: () = assert!(RETRY_AFTER_MS < MAX_RETRY_AFTER_MS && RETRY_AFTER_MS < FORWARD_AGAIN_MS);
 const _: () = assert!(FORWARD_AGAIN_MS < READ_WAIT_MS);
+const _: () = assert!(MAX_NODES <= PEER_QUEUE);
 // All capacities together, plus the queued peer frames, stay well below the node's memory budget of 600 MiB.
 const _: () = assert!(
     MEMPOOL_CAPACITY.bytes + PENDING_CAPACITY.bytes + INGRESS_CAPACITY.bytes + PEER_QUEUE * MAX_PEER_FRAME_BYTES

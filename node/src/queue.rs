@@ -2,3 +2,4 @@
 
 pub(crate) mod drop_oldest;
 pub(crate) mod fair;
+pub(crate) mod time_shared;

@@ -1,5 +1,5 @@
-//! The validation thread (named `inspect`), between the network and the event loop. It validates each peer frame in
-//! arrival order, and routes it to the event loop or the ingress queue.
+//! The validation thread (named `inspect`), between the network and the event loop. It validates each peer's frames in
+//! arrival order, and routes them to the event loop or the ingress queue.
 
 use std::time::Instant;
 
@@ -10,6 +10,7 @@ use quipu_crypto::id::Slot;
 use quipu_ledger::rules::Ancestors;
 use tokio::sync::mpsc;
 
+use super::misbehaviour::LogThrottle;
 use crate::inbox::{LoopEvent, PeerInput};
 use crate::mempool::ingress::IngressSender;
 use crate::network::{InboundEvent, PeerEvent};
@@ -116,26 +117,23 @@ pub(crate) struct ValidationThread<'a> {
     pub(crate) tip_updates: &'a DropOldestQueue<TipUpdate>,
     pub(crate) ingress: &'a IngressSender,
     pub(crate) stages: &'a PipelineLatencies,
+    pub(crate) misbehaviour_log: LogThrottle,
 }
 
 impl ValidationThread<'_> {
-    /// Runs the thread until `receive` returns `None` or `send` returns false.
-    pub(crate) fn run(mut self, mut receive: impl FnMut() -> Option<InboundEvent>, send: impl Fn(PeerInput) -> bool) {
-        while let Some(event) = receive() {
-            for update in self.tip_updates.take() {
-                self.validator.on_tip_update(update);
-            }
-            let input = match event {
-                InboundEvent::Peer(event) => self.route(event).map(PeerInput::from),
-                InboundEvent::FrameV3 { from, session, frame } => self.route_v3(from, session, *frame),
-            };
-            let fork = self.validator.take_fork().map(Box::new).map(Event::Contradicted);
-            let candidates = self.validator.take_evidence_candidates().into_iter();
-            let candidates = candidates.map(LoopEvent::Suspicion).map(PeerInput::Event);
-            if !candidates.chain(fork.map(PeerInput::from)).chain(input).all(&send) {
-                return;
-            }
+    /// Validates one event, and returns the inputs for the event loop that come of it.
+    pub(crate) fn validate(&mut self, event: InboundEvent) -> impl Iterator<Item = PeerInput> + use<> {
+        for update in self.tip_updates.take() {
+            self.validator.on_tip_update(update);
         }
+        let input = match event {
+            InboundEvent::Peer(event) => self.route(event).map(PeerInput::from),
+            InboundEvent::FrameV3 { from, session, frame } => self.route_v3(from, session, *frame),
+        };
+        let fork = self.validator.take_fork().map(Box::new).map(Event::Contradicted);
+        let candidates = self.validator.take_evidence_candidates().into_iter();
+        let candidates = candidates.map(LoopEvent::Suspicion).map(PeerInput::Event);
+        candidates.chain(fork.map(PeerInput::from)).chain(input)
     }
 
     fn route(&mut self, event: PeerEvent) -> Option<Event> {
@@ -160,7 +158,7 @@ impl ValidationThread<'_> {
                     })
                 }
                 FrameRoute::Left => None,
-                FrameRoute::Faulty(error) => Some(report_faulty(from, &error)),
+                FrameRoute::Faulty(error) => Some(self.report_faulty(from, &error)),
             },
         }
     }
@@ -168,14 +166,16 @@ impl ValidationThread<'_> {
     fn route_v3(&mut self, from: Slot, session: SessionId, frame: PeerFrameV3) -> Option<PeerInput> {
         match self.validator.validate_v3(self.stored, frame) {
             Ok(frame) => frame.map(|frame| PeerInput::FrameV3 { from, session, frame }),
-            Err(error) => Some(report_faulty(from, &error).into()),
+            Err(error) => Some(self.report_faulty(from, &error).into()),
         }
     }
-}
 
-fn report_faulty(from: Slot, error: &ValidationError) -> Event {
-    tracing::error!(%from, finding = %error, "peer sent an invalid message that no honest node sends");
-    Event::Faulty { from }
+    fn report_faulty(&mut self, from: Slot, error: &ValidationError) -> Event {
+        if self.misbehaviour_log.allows(from) {
+            tracing::error!(%from, finding = %error, "peer sent an invalid message that no honest node sends");
+        }
+        Event::Faulty { from }
+    }
 }
 
 /// Runs the thread until the network or the event loop is gone. These queues cannot carry frames of `quipu-peer/3`, so
@@ -189,16 +189,21 @@ pub fn run(
     ingress: &IngressSender,
     stages: &PipelineLatencies,
 ) {
-    let thread = ValidationThread {
+    let mut thread = ValidationThread {
         validator,
         stored,
         tip_updates,
         ingress,
         stages,
+        misbehaviour_log: LogThrottle::default(),
     };
     let send = |input| match input {
         PeerInput::Event(event) => events.send(event).is_ok(),
         PeerInput::FrameV3 { .. } => true,
     };
-    thread.run(|| peer_events.blocking_recv().map(InboundEvent::Peer), send);
+    while let Some(event) = peer_events.blocking_recv() {
+        if !thread.validate(InboundEvent::Peer(event)).all(send) {
+            return;
+        }
+    }
 }

@@ -1,45 +1,159 @@
 //! The queues that carry the events of peers from the network, through the validation thread, to the event loop.
+//!
+//! Invariants: the events of one peer keep their order. The peers share the validation thread's time equally. An event
+//! counts against its peer's quota until the event loop takes it, so no peer can fill either queue.
+
+use std::sync::mpsc;
+use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender};
-use tokio::sync::mpsc;
+use quipu_consensus::engine::EngineKind;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::ack_bypass::AckBypass;
-use crate::inbox::PeerInput;
-use crate::limits::{EVENT_QUEUE, PEER_QUEUE};
+use crate::inbox::{PeerInput, QueuedPeerInput};
 use crate::network::{InboundEvent, InboundSender};
+use crate::queue::time_shared::TimeSharedQueue;
 
 /// The validation thread's ends of its queues.
 pub(crate) struct ValidationQueues {
-    inbound: mpsc::Receiver<InboundEvent>,
-    validated: Sender<PeerInput>,
-    bypass: AckBypass,
+    inbound: mpsc::Receiver<(InboundEvent, OwnedSemaphorePermit)>,
+    validated: Sender<QueuedPeerInput>,
+    bypass: Option<AckBypass>,
 }
 
 impl ValidationQueues {
-    /// Returns the functions that receive an event and that send a result. The caller must send all results of an event
-    /// before it receives the next one, because acknowledgements may take the bypass from then on.
-    pub(crate) fn split(mut self) -> (impl FnMut() -> Option<InboundEvent>, impl Fn(PeerInput) -> bool) {
-        let mut has_received = false;
-        let receive = move || {
-            if std::mem::replace(&mut has_received, true) {
-                self.bypass.finish_one();
+    /// Passes each event through `validate` to the event loop, until that or the network is gone.
+    pub(crate) fn serve<I: IntoIterator<Item = PeerInput>>(self, mut validate: impl FnMut(InboundEvent) -> I) {
+        let mut waiting = TimeSharedQueue::new();
+        while let Ok(first) = self.inbound.recv() {
+            waiting.push(first.0.peer(), first);
+            while let Some((event, permit)) = waiting.pop() {
+                let (peer, started, mut permit) = (event.peer(), Instant::now(), Some(permit));
+                let mut inputs = validate(event).into_iter();
+                waiting.charge(peer, started.elapsed());
+                if !inputs.all(|input| self.validated.send((input, permit.take())).is_ok()) {
+                    return;
+                }
+                self.bypass.iter().for_each(AckBypass::finish_one);
+                for next in self.inbound.try_iter() {
+                    waiting.push(next.0.peer(), next);
+                }
             }
-            self.inbound.blocking_recv()
-        };
-        (receive, move |input| self.validated.send(input).is_ok())
+        }
     }
 }
 
 /// Creates the queues from the network through validation to the event loop, and returns their ends in that order.
-pub(crate) fn validation_queues() -> (InboundSender, ValidationQueues, Receiver<PeerInput>) {
-    let (peer_events, inbound) = mpsc::channel(PEER_QUEUE);
-    let (validated, from_peers) = crossbeam_channel::bounded(EVENT_QUEUE);
-    let bypass = AckBypass::new(validated.clone());
+pub(crate) fn validation_queues(engine: EngineKind) -> (InboundSender, ValidationQueues, Receiver<QueuedPeerInput>) {
+    // The peers' quotas bound both channels.
+    let (peer_events, inbound) = mpsc::channel();
+    let (validated, from_peers) = crossbeam_channel::unbounded();
+    let has_unsigned_acks = matches!(engine, EngineKind::Raft | EngineKind::Paxos);
+    let bypass = has_unsigned_acks.then(AckBypass::default);
     let queues = ValidationQueues {
         inbound,
-        validated,
+        validated: validated.clone(),
         bypass: bypass.clone(),
     };
-    let sender = InboundSender::All(peer_events, Some(Box::new(move |event| bypass.offer(event))));
-    (sender, queues, from_peers)
+    let deliver = move |event, permit| match bypass.as_ref().and_then(|bypass| bypass.offer(&event)) {
+        Some(ack) => validated.send((ack.into(), Some(permit))).is_ok(),
+        None => peer_events.send((event, permit)).is_ok(),
+    };
+    (InboundSender::with_quotas(deliver), queues, from_peers)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use quipu_consensus::input::SessionId;
+    use quipu_consensus::message::{AppendAck, ExecutionReport, Message};
+    use quipu_crypto::id::{BlockId, Slot, Term};
+
+    use super::*;
+    use crate::inbox::LoopEvent;
+    use crate::limits::PEER_QUOTA_EVENTS;
+    use crate::network::PeerEvent;
+    use crate::protocol::peer::{MAX_PEER_FRAME_BYTES, PeerFrame};
+    use crate::replica::Event;
+
+    /// Offers a frame of `peer`, and returns whether it was taken at once.
+    fn offer(sender: &InboundSender, peer: u32, frame: PeerFrame, bytes: usize) -> bool {
+        let event = InboundEvent::Peer(PeerEvent::Frame {
+            from: Slot(peer),
+            session: SessionId(7),
+            frame: Box::new(frame),
+            since: Instant::now(),
+        });
+        sender.send(event, bytes).now_or_never() == Some(true)
+    }
+
+    fn read(number: u64) -> PeerFrame {
+        PeerFrame::ReadIndex { number }
+    }
+
+    fn ack() -> AppendAck {
+        AppendAck {
+            term: Term(1),
+            upto: BlockId::default(),
+            executed: ExecutionReport::default(),
+            read_token: 5,
+        }
+    }
+
+    #[test]
+    fn a_flooding_peer_fills_only_its_own_quota_and_is_overtaken() {
+        let (sender, queues, delivered) = validation_queues(EngineKind::Raft);
+        let flood = || {
+            (0..1_000)
+                .take_while(|number| offer(&sender, 1, read(*number), 10))
+                .count()
+        };
+        assert_eq!(flood(), PEER_QUOTA_EVENTS);
+        assert!(offer(&sender, 2, read(1_000), MAX_PEER_FRAME_BYTES));
+        assert!(
+            !offer(&sender, 2, read(1_001), 10),
+            "a large frame takes the whole quota"
+        );
+
+        let (served, order) = mpsc::channel();
+        std::thread::spawn(move || {
+            queues.serve(|event| {
+                if let InboundEvent::Peer(PeerEvent::Frame { frame, .. }) = event {
+                    served.send(*frame).ok()?;
+                }
+                Some(Event::Tick.into())
+            });
+        });
+        for number in [0, 1_000].into_iter().chain(1..PEER_QUOTA_EVENTS as u64) {
+            assert_eq!(order.recv().unwrap(), read(number));
+        }
+        assert_eq!(flood(), 0, "the event loop has taken nothing");
+        drop(delivered.recv());
+        assert_eq!(flood(), 1);
+    }
+
+    #[test]
+    fn an_acknowledgement_takes_the_bypass_only_if_it_overtakes_nothing() {
+        let (sender, queues, delivered) = validation_queues(EngineKind::Raft);
+        let bypassed = || {
+            offer(&sender, 2, PeerFrame::Engine(Message::Accepted(ack())), 10);
+            delivered.try_recv().map(|(input, _)| input)
+        };
+        let Ok(PeerInput::Event(LoopEvent::Replica(Event::Engine { from, session, message }))) = bypassed() else {
+            panic!("nothing was queued");
+        };
+        assert_eq!((from, session), (Slot(2), SessionId(7)));
+        assert!(matches!(message, Message::Accepted(received) if received == ack()));
+
+        assert!(offer(&sender, 2, read(1), 10));
+        assert!(bypassed().is_err(), "the read is queued");
+        // Each validation takes two steps.
+        let (step, steps) = crossbeam_channel::bounded(0);
+        std::thread::spawn(move || queues.serve(|_| steps.iter().nth(1).and(None)));
+        (0..3).for_each(|_| step.send(()).unwrap());
+        assert!(bypassed().is_err(), "the earlier acknowledgement is being validated");
+        drop(step);
+        quipu_testkit::wait_for("the bypass opens", bypassed);
+    }
 }

@@ -112,7 +112,7 @@ async fn report_and_drive(
     let id = session.id;
     let up = InboundEvent::Peer(PeerEvent::Up { slot, session: id });
     tokio::select! {
-        sent = context.events.send(up) => if !sent {
+        sent = context.events.send(up, 0) => if !sent {
             close(&session.connection, CloseCode::Stopping);
             return;
         },
@@ -133,7 +133,7 @@ async fn report_and_drive(
     guard.unregister();
     let down = context
         .events
-        .send(InboundEvent::Peer(PeerEvent::Down { slot, session: id }));
+        .send(InboundEvent::Peer(PeerEvent::Down { slot, session: id }), 0);
     tokio::pin!(down);
     tokio::select! {
         _ = &mut down => {}
@@ -339,7 +339,7 @@ async fn read(
             Err(error) => return close_code_for(&error),
         };
         match decode(&context, &session, &bytes) {
-            Ok(Some(event)) => context.events.send(event).await.then_some(())?,
+            Ok(Some(event)) => context.events.send(event, bytes.len()).await.then_some(())?,
             Ok(None) => {}
             Err(error) => {
                 tracing::warn!(peer = %session.slot, %error, "peer sent a malformed frame");

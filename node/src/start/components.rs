@@ -25,11 +25,12 @@ use crate::archive::{Archiver, CachingReader, NodeArchive, NodeRing, OwnLedger};
 use crate::backup::BackupService;
 use crate::clock::MonotonicClock;
 use crate::config::{NEXT_KEY_FILE, SCRUB_DIR};
+use crate::event_loop::misbehaviour::LogThrottle;
 use crate::event_loop::peer_inbound::ValidationThread;
 use crate::event_loop::validation_queues::{ValidationQueues, validation_queues};
 use crate::event_loop::{EventLoop, Handles};
 use crate::evidence::EvidenceFiles;
-use crate::inbox::{ExitReason, Inbox, LoopEvent, PeerInput};
+use crate::inbox::{ExitReason, Inbox, LoopEvent, QueuedPeerInput};
 use crate::limits::{ADMITTED_QUEUE, CACHED_BLOCKS, EVENT_QUEUE, EVIDENCE_QUEUE};
 use crate::membership::{CurrentMembership, LocalNodeKeys, MembershipAt, MembershipPublisher};
 use crate::mempool::admission::{AdmittedBatch, Admitter};
@@ -103,7 +104,8 @@ impl Components {
         };
         let governance = committed_governance(&shared, &startup.base);
         let (ingress, ingress_gauge) = shared.spawn_admission(admitted, &events);
-        let (peer_events, validation, from_peers) = validation_queues();
+        let engine = startup.beginning.engine.kind();
+        let (peer_events, validation, from_peers) = validation_queues(engine);
         let listener = ListenerIdentity {
             slot: node.slot,
             key: keys.in_use(),
@@ -113,7 +115,6 @@ impl Components {
         let service = shared.client_service(prepared, keys.in_use(), &ingress, &events);
         let network = listener.start(prepared, peer_events, Arc::clone(&service))?;
         let http = serve_http(prepared, keys.in_use(), service)?;
-        let engine = startup.beginning.engine.kind();
         tracing::info!(node = node.name, slot = %node.slot, %engine, listen = %network.local_addr(),
             http = http.as_ref().map(|http| http.address().to_string()),
             network = %prepared.genesis.network_id(), tip = %startup.tip.id(), "node started");
@@ -237,7 +238,7 @@ pub(super) fn fenced_peers(store: &Store) -> Peers {
 fn spawn_loop(
     event_loop: EventLoop,
     inbox: Inbox,
-    from_peers: Receiver<PeerInput>,
+    from_peers: Receiver<QueuedPeerInput>,
 ) -> oneshot::Receiver<Result<ExitReason, String>> {
     let (sender, receiver) = oneshot::channel();
     spawn("replica", move || {
@@ -354,15 +355,15 @@ impl SharedHandles {
     ) {
         let (stored, tip_updates, stages) = (self.corruption.clone(), tip_updates.clone(), Arc::clone(&self.stages));
         spawn_essential("inspect", events, move || {
-            let thread = ValidationThread {
+            let mut thread = ValidationThread {
                 validator,
                 stored: &stored,
                 tip_updates: &tip_updates,
                 ingress: &ingress,
                 stages: &stages,
+                misbehaviour_log: LogThrottle::default(),
             };
-            let (receive, send) = queues.split();
-            thread.run(receive, send);
+            queues.serve(|event| thread.validate(event));
         });
     }
 

@@ -84,7 +84,7 @@ pub(super) fn serve_status(
     let settings = NetworkSettings::new(prepared.config.listen, node.slot, prepared.genesis.network_id());
     let (events, mut discarded) = mpsc::channel(PEER_QUEUE);
     tokio::spawn(async move { while discarded.recv().await.is_some() {} });
-    let events = InboundSender::All(events, None);
+    let events = InboundSender::PeerEvents(events);
     let peers = fenced_peers(store);
     let handler = Arc::new(StatusOnlyHandler {
         level: store.level_at(status.get().executed.height),
