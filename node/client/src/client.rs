@@ -9,6 +9,9 @@
 //! exponential backoff between rounds, until it has a response or the request's deadline has passed. [`ClientSettings`]
 //! controls how soon it gives up on one node.
 //!
+//! On a BFT chain, a client from [`Client::for_network`] prefers the nodes of its own organisation, and never moves to
+//! the leader. It also gives a transaction to the next node after two seconds without a result, or if a node is busy.
+//!
 //! # Errors
 //!
 //! A [`ClientError`] means that no node gave a usable response. A rejected or failed transaction is a response, so
@@ -78,7 +81,7 @@ pub use self::paging::{Listing, ReadError, ReadOptions};
 pub use self::reader::{Lookup, Reader};
 use self::remote_node::RemoteNode;
 use self::retry::RetryState;
-use self::router::{RequestRouter, RoutingError, instant_after};
+use self::router::{Affinity, RequestRouter, RoutingError, instant_after};
 pub use self::seed_node::SeedNode;
 pub use self::submit::SendError;
 #[cfg(feature = "private")]
@@ -262,7 +265,8 @@ impl<'a> RoutedRequest<'a> {
 impl Client {
     /// Creates a client for fixed endpoints that authenticates as `identity`. It connects on the first request.
     ///
-    /// This client does not follow the rotation of node keys; see [`Self::for_network`].
+    /// This client does not follow the rotation of node keys; see [`Self::for_network`]. It does not know the chain's
+    /// engine either, so it moves to the leader also on a BFT chain, where a dishonest leader can then censor it.
     ///
     /// # Errors
     /// [`ClientError::Setup`] if `endpoints` is empty or the key cannot be used for TLS.
@@ -308,7 +312,10 @@ impl Client {
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
         Self::build(
-            contacts::apply_contacts(endpoints, contacts).collect(),
+            (
+                contacts::apply_contacts(endpoints, contacts).collect(),
+                Affinity::Leader,
+            ),
             None,
             identity,
             settings,
@@ -336,7 +343,7 @@ impl Client {
         identity: Arc<dyn KeySigner>,
         settings: ClientSettings,
     ) -> Result<Self, ClientError> {
-        Self::build(network.nodes(), Some(network), identity, settings)
+        Self::build(network.routes(&identity.public()), Some(network), identity, settings)
     }
 
     /// The key with which the client connects. Transactions may be signed by other keys.
@@ -346,7 +353,7 @@ impl Client {
     }
 
     fn build(
-        nodes: Vec<RemoteNode>,
+        routes: (Vec<RemoteNode>, Affinity),
         network: Option<KnownNetwork>,
         connection_key: Arc<dyn KeySigner>,
         settings: ClientSettings,
@@ -354,7 +361,7 @@ impl Client {
         let key = connection_key.public();
         let identity = TlsIdentity::new_with(Arc::clone(&connection_key))
             .map_err(|error| ClientError::Setup(format!("the key cannot be used for TLS: {error}")))?;
-        let router = RequestRouter::new(nodes, Arc::new(Dialler::new(settings, identity)), key)?;
+        let router = RequestRouter::new(routes, Arc::new(Dialler::new(settings, identity)), key)?;
         Ok(Self(Arc::new(ClientInner {
             connection_key,
             router: RwLock::new(Arc::new(router)),
@@ -371,7 +378,7 @@ impl Client {
     }
 
     /// Sends a request to one node after another until one gives a final response or `timeout` has passed. It starts
-    /// with the leader, if known, or with the last node that worked.
+    /// with the leader, if known, or with the last node that worked. On a BFT chain it prefers its organisation's nodes.
     ///
     /// [`ResponseBody::Unavailable`] makes the client try the next node, and is returned only when the client gives up.
     /// The exceptions are `Invalid` and `NotAllowed`, which are returned at once. Use [`Self::submit`] for
@@ -389,12 +396,13 @@ impl Client {
         let response = self
             .run_request(RoutedRequest::new(&AnyRequestBody::Base(body), None), timeout)
             .await?;
-        if let ResponseBody::Status(status) = &response {
-            let router = self.router();
-            if let Some(leader) = status.leader.and_then(|slot| router.position(slot)) {
-                router.preferred.store(leader, Ordering::Relaxed);
-            }
+        let router = self.router();
+        if let (ResponseBody::Status(status), Affinity::Leader) = (&response, router.affinity)
+            && let Some(leader) = status.leader.and_then(|slot| router.position(slot))
+        {
+            router.preferred.store(leader, Ordering::Relaxed);
         }
+        router.search_if_due(false);
         Ok(response)
     }
 
@@ -526,7 +534,7 @@ impl Client {
             ..RoutedRequest::new(&body, None)
         };
         let response = self.run_request(request, timeout).await;
-        self.router().search_for_leader_if_due();
+        self.router().search_if_due(true);
         response
     }
 
@@ -608,7 +616,7 @@ impl Client {
         if !Arc::ptr_eq(outdated, &self.router()) {
             return true;
         }
-        let router = |nodes| RequestRouter::new(nodes, Arc::clone(&outdated.dialler), outdated.key);
+        let router = |routes| RequestRouter::new(routes, Arc::clone(&outdated.dialler), outdated.key);
         for (address, key) in outdated.take_key_mismatches() {
             let (slot, name, address) = (Slot::ZERO, "the node".to_owned(), address.to_string());
             let unverified = RemoteNode::new(
@@ -620,13 +628,13 @@ impl Client {
                 },
                 Vec::new(),
             );
-            let Ok(unverified) = router(vec![unverified]) else {
+            let Ok(unverified) = router((vec![unverified], Affinity::Leader)) else {
                 continue;
             };
             let updated = network.update_membership(&unverified).await;
             let updated = updated
                 .map_err(|error| error.to_string())
-                .and_then(|()| router(network.nodes()).map_err(|error| error.to_string()));
+                .and_then(|()| router(network.routes(&outdated.key)).map_err(|error| error.to_string()));
             *self.0.key_rotation_error.lock() = updated.as_ref().err().cloned();
             if let Ok(updated) = updated {
                 *self.0.router.write() = Arc::new(updated);

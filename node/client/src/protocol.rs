@@ -162,7 +162,8 @@ pub enum RequestBody {
         height: Height,
     },
     /// Starts a membership change. The leader responds once the change has begun. Other nodes respond with
-    /// [`Unavailable::NotLeader`].
+    /// [`Unavailable::NotLeader`]. On a BFT chain, send it to every voter until it has taken effect: the voters replace
+    /// a leader that ignores it.
     Change {
         /// An encoded `quipu_ledger::membership::SignedRequest`: the change and the administrators' signatures.
         #[serde(with = "serde_bytes")]
@@ -172,7 +173,7 @@ pub enum RequestBody {
     Membership,
     /// Asks the leader to transfer leadership. Only an organisation's administrator may send this.
     Transfer {
-        /// The voter that should become leader, or `None` for any.
+        /// The voter that should become leader, or `None` for any. The BFT engine always passes to the next voter.
         to: Option<Slot>,
     },
     /// Creates a backup in the directory that the node's configuration names. The node responds with

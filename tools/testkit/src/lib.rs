@@ -46,6 +46,22 @@ pub const QUICK: &str = "QUIPU_TEST_QUICK";
 pub const FIRST_SEED: &str = "QUIPU_FIRST_SEED";
 /// Environment variable that names the file in which [`skip`] records a line `TEST<tab>REASON`.
 pub const SKIPPED_FILE: &str = "QUIPU_TEST_SKIPPED_FILE";
+/// Environment variable that makes the end-to-end tests found their networks with the BFT engine, if it is `bft`.
+pub const ENGINE: &str = "QUIPU_TEST_ENGINE";
+
+/// Whether [`ENGINE`] selects the BFT engine.
+///
+/// # Panics
+/// If the variable has another value, so that a misspelt one does not pass as a run on BFT.
+pub fn is_bft() -> bool {
+    let check = |engine: &_| assert!(engine == "bft", "{ENGINE} must be bft or unset");
+    env::var_os(ENGINE).inspect(check).is_some()
+}
+
+/// Returns `usual`, the name of the engine that a test is written for, unless [`ENGINE`] overrides it.
+pub fn engine(usual: &str) -> &str {
+    if is_bft() { "bft" } else { usual }
+}
 
 /// Returns `quick` in the quick tier, and `full` otherwise.
 pub fn by_tier<T>(quick: T, full: T) -> T {

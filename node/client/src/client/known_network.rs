@@ -21,7 +21,7 @@ use quipu_ledger::{codec, membership};
 
 use super::contacts::apply_contacts;
 use super::remote_node::RemoteNode;
-use super::router::RequestRouter;
+use super::router::{Affinity, RequestRouter};
 use crate::protocol::{AnyRequestBody, MEMBERSHIP_PROOF, RequestBody, ResponseBody};
 use crate::{ClientError, SeedNode};
 
@@ -190,8 +190,9 @@ impl KnownNetwork {
         &self.contacts
     }
 
-    /// The selected nodes, contacts first.
-    pub(super) fn nodes(&self) -> Vec<RemoteNode> {
+    /// The selected nodes for a client with `key`, contacts first. On a BFT chain, the nodes of the key's organisation
+    /// come before those, and learners last.
+    pub(super) fn routes(&self, key: &PublicKey) -> (Vec<RemoteNode>, Affinity) {
         let is_selected = |node: &&membership::Node| match &self.selection {
             NodeSelection::All => true,
             NodeSelection::Only(name) => node.name == *name,
@@ -209,9 +210,33 @@ impl KnownNetwork {
         };
         let seeds = self.contacts.iter().filter(is_seed);
         let seeds = seeds.map(|contact| RemoteNode::new(contact.endpoint(), Vec::new()));
-        let members = listed.iter().filter(is_selected).map(Into::into).collect();
+        let is_bft = self.genesis.header().is_bft();
+        let mut members = Vec::from_iter(listed.iter().filter(is_selected));
+        members.sort_by_key(|node| is_bft && node.role != membership::NodeRole::Voter);
+        let members = members.into_iter().map(Into::into).collect();
         let nodes = seeds.chain(apply_contacts(members, &self.contacts));
-        nodes.filter(|node| !self.denied.contains(&node.endpoint.key)).collect()
+        let mut nodes = Vec::from_iter(nodes.filter(|node| !self.denied.contains(&node.endpoint.key)));
+        if !is_bft {
+            return (nodes, Affinity::Leader);
+        }
+        let organisation = self.organisation_of(key);
+        let is_own = |node: &RemoteNode| {
+            let record = listed.iter().find(|record| record.key == node.endpoint.key);
+            record.is_some_and(|record| Some(&record.organisation) == organisation)
+        };
+        nodes.sort_by_key(|node| !is_own(node));
+        let count = nodes.partition_point(is_own);
+        (nodes, Affinity::OwnNodes { count })
+    }
+
+    /// The organisation of the member, administrator or node with `key`, in the known membership.
+    fn organisation_of(&self, key: &PublicKey) -> Option<&String> {
+        let membership = self.membership.membership()?;
+        let administered = || membership.organisations.iter().find(|listed| listed.key == *key);
+        let of_member = membership.member(key).map(|member| &member.organisation);
+        of_member
+            .or_else(|| Some(&administered()?.name))
+            .or_else(|| Some(&membership.node_by_key(key)?.organisation))
     }
 
     /// The request for a proof of the newest certified block, starting from the known membership.

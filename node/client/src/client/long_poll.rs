@@ -33,14 +33,19 @@ impl Client {
     /// Fails over until a node confirms that it has executed every committed block, and returns whether one did within
     /// `timeout`. Later requests go to that node first.
     pub async fn find_current_node(&self, timeout: Duration) -> bool {
-        // Any key will do. This namespace is never sharded, so no node refuses the read.
-        let read = AnyRequestBody::Base(RequestBody::Get {
-            namespace: system_namespace(),
-            key: b"-".to_vec(),
-            at: None,
-            consistency: Consistency::Linearizable,
-        });
+        let read = linearizable_probe();
         let response = self.run_request(RoutedRequest::new(&read, None), timeout).await;
         matches!(response, Ok(ResponseBody::Value { .. }))
     }
+}
+
+/// A read that only a node with every committed block serves.
+pub(super) fn linearizable_probe() -> AnyRequestBody {
+    // Any key will do. This namespace is never sharded, so no node refuses the read.
+    AnyRequestBody::Base(RequestBody::Get {
+        namespace: system_namespace(),
+        key: b"-".to_vec(),
+        at: None,
+        consistency: Consistency::Linearizable,
+    })
 }

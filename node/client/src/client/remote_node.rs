@@ -53,7 +53,7 @@ pub(crate) struct EncodedRequest {
     /// Whether it is a long poll, to which the request timeout does not apply.
     is_long_poll: bool,
     /// Whether it submits a transaction.
-    is_submission: bool,
+    pub(super) is_submission: bool,
     /// See [`AnyRequestBody::required_protocols`].
     protocols: &'static [&'static [u8]],
     /// What to do if too many requests to the node are in flight.

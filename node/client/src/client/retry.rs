@@ -43,7 +43,7 @@ pub(crate) enum RetryAction {
     Return(ResponseBody),
     /// Try the next node.
     TryNextNode,
-    /// Retry the same node after this many milliseconds.
+    /// The node is busy, and asks for a retry after this many milliseconds.
     RetryAfter(u64),
 }
 

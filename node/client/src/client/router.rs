@@ -1,4 +1,7 @@
 //! Request routing: failover from node to node, backoff, and the choice of the node to try first.
+//!
+//! On a BFT chain the client never moves to the leader. A dishonest leader would get its transactions, and no honest node
+//! would see them wait.
 
 use std::future::{Future, poll_fn};
 use std::net::SocketAddr;
@@ -13,10 +16,11 @@ use quipu_crypto::key::PublicKey;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::dial::Dialler;
+use super::long_poll::linearizable_probe;
 use super::remote_node::{AttemptError, EncodedRequest, RemoteNode};
 use super::retry::{RetryAction, RetryState};
 use crate::ClientError;
-use crate::protocol::{AnyRequestBody, RequestBody, ResponseBody};
+use crate::protocol::{AnyRequestBody, Rejection, RequestBody, ResponseBody};
 use crate::transport::connect::jittered;
 use crate::transport::resolve::pending_error;
 
@@ -26,17 +30,30 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
 const DIAL_CANDIDATES: usize = 3;
 /// Delay between the starts of those connection attempts.
 const DIAL_STAGGER: Duration = Duration::from_millis(75);
+/// On a BFT chain, the further delay before a node of another organisation is dialled.
+const OWN_NODE_HEAD_START: Duration = Duration::from_millis(500);
 /// Upper limit of the backoff.
 const MAX_BACKOFF: Duration = Duration::from_millis(400);
-/// Delay before a search for the leader, so that an election can end first.
-const LEADER_SEARCH_DELAY: Duration = Duration::from_secs(1);
+/// Delay before a search for the node that the [`Affinity`] selects, so that an election can end first.
+const SEARCH_DELAY: Duration = Duration::from_secs(1);
 /// Interval between searches without a failover. A follower accepts submissions too, so no response shows that the
 /// preferred node has never led, or has stopped leading.
-const LEADER_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
-/// Deadline of the status request that finds the leader. It allows for overloaded nodes.
-const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+/// Deadline of each request of a search. It allows for overloaded nodes.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// On a BFT chain, how long one node may hold a transaction before the next gets it too. It doubles with each round.
+const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Replaces a deadline that would overflow `Instant`.
 const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 3600);
+
+/// The node that a client returns to after a failover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Affinity {
+    /// The leader, with Raft and Paxos.
+    Leader,
+    /// On a BFT chain, a node of the client's organisation. Those are the first `count` nodes, which may be none.
+    OwnNodes { count: usize },
+}
 
 /// The nodes of one membership, and the connections to them.
 #[derive(Debug)]
@@ -46,11 +63,12 @@ pub(super) struct RequestRouter {
     pub(super) dialler: Arc<Dialler>,
     /// The client's own key.
     pub(super) key: PublicKey,
-    /// Index of the node to try first: the leader if a node has reported one, otherwise the target of the last
+    pub(super) affinity: Affinity,
+    /// Index of the node to try first: the one that `affinity` selects if it was found, otherwise the target of the last
     /// failover.
     pub(super) preferred: AtomicUsize,
-    /// From this time on, a submission starts a search for the leader. A failover brings it forward.
-    next_leader_search: Mutex<Instant>,
+    /// From this time on, a request may start a search for that node. A failover brings it forward.
+    next_search: Mutex<Instant>,
 }
 
 /// Why routing ended without a response.
@@ -63,7 +81,11 @@ pub(super) enum RoutingError {
 }
 
 impl RequestRouter {
-    pub(super) fn new(nodes: Vec<RemoteNode>, dialler: Arc<Dialler>, key: PublicKey) -> Result<Self, ClientError> {
+    pub(super) fn new(
+        (nodes, affinity): (Vec<RemoteNode>, Affinity),
+        dialler: Arc<Dialler>,
+        key: PublicKey,
+    ) -> Result<Self, ClientError> {
         if nodes.is_empty() {
             return Err(ClientError::Setup("the client has no nodes to connect to".to_owned()));
         }
@@ -71,8 +93,9 @@ impl RequestRouter {
             nodes,
             dialler,
             key,
+            affinity,
             preferred: AtomicUsize::new(0),
-            next_leader_search: Mutex::new(instant_after(LEADER_SEARCH_INTERVAL)),
+            next_search: Mutex::new(instant_after(SEARCH_INTERVAL)),
         })
     }
 
@@ -117,6 +140,8 @@ impl RequestRouter {
     ) -> Result<ResponseBody, RoutingError> {
         let mut request = EncodedRequest::new(request, attempts.returns_busy());
         let mut timed_out = false;
+        let may_be_censored = self.affinity != Affinity::Leader && request.is_submission && self.nodes.len() > 1;
+        let mut patience = may_be_censored.then_some(SUBMISSION_TIMEOUT);
         let mut backoff = INITIAL_BACKOFF;
         let mut index = self.preferred.load(Ordering::Relaxed);
         if !self.nodes.get(index).is_none_or(RemoteNode::is_connected) {
@@ -133,26 +158,36 @@ impl RequestRouter {
         loop {
             let node = self.nodes.get(index).or_else(|| self.nodes.first());
             let node = node.ok_or(RoutingError::GaveUp)?;
-            let (sent, result) = self.attempt(node, &request, deadline).await;
-            let Some(result) = result else {
+            // The request timeout is not enough, because a dishonest node can postpone it with other responses.
+            let attempt_deadline = patience.map_or(deadline, |patience| instant_after(patience).min(deadline));
+            let (sent, result) = self.attempt(node, &request, attempt_deadline).await;
+            let expired = patience.filter(|_| attempt_deadline < deadline);
+            let Some(result) = result.or(expired.map(|patience| Err(AttemptError::TimedOut(patience)))) else {
                 attempts.on_deadline(index, sent, pending_error(&node.endpoint.address));
                 return Err(RoutingError::GaveUp);
             };
             timed_out |= matches!(result, Err(AttemptError::TimedOut(_)));
+            let other = index
+                .saturating_add(1)
+                .checked_rem(self.nodes.len())
+                .unwrap_or_default();
+            let is_busy = matches!(result, Ok(ResponseBody::Rejected(Rejection::Busy { .. })));
+            if is_busy && self.is_foreign(index) {
+                self.fail_over(index, other);
+            }
             match attempts.on_attempt_result(index, sent, result) {
                 RetryAction::Return(response) => return Ok(response),
                 RetryAction::TryNextNode if self.should_follow_key_rotation(follow_from) => {
                     return Err(RoutingError::KeysChanged);
                 }
-                RetryAction::RetryAfter(wait) => {
+                RetryAction::RetryAfter(wait) if self.affinity == Affinity::Leader => {
                     back_off(Duration::from_millis(wait).max(INITIAL_BACKOFF), attempts, deadline).await?;
                 }
-                RetryAction::TryNextNode => {
-                    let other = index
-                        .saturating_add(1)
-                        .checked_rem(self.nodes.len())
-                        .unwrap_or_default();
-                    self.fail_over(index, other);
+                RetryAction::TryNextNode | RetryAction::RetryAfter(_) => {
+                    // A busy node of the client's organisation still gets its reads.
+                    if !is_busy {
+                        self.fail_over(index, other);
+                    }
                     index = other;
                     nodes_tried = nodes_tried.saturating_add(1);
                     if nodes_tried.is_multiple_of(self.nodes.len()) {
@@ -161,6 +196,7 @@ impl RequestRouter {
                         }
                         if std::mem::take(&mut timed_out) {
                             request.double_timeout();
+                            patience = patience.map(|patience| patience.saturating_mul(2));
                         }
                         backoff = back_off(backoff, attempts, deadline).await?;
                     }
@@ -178,7 +214,13 @@ impl RequestRouter {
         let mut delay = Duration::ZERO;
         let mut dials: Vec<_> = candidates
             .map(|index| {
-                let (node, wait) = (self.nodes.get(index), delay);
+                // Otherwise a nearby node of another organisation would win against a distant one of the client's.
+                let head_start = if self.is_foreign(index) && !self.is_foreign(preferred) {
+                    OWN_NODE_HEAD_START
+                } else {
+                    Duration::ZERO
+                };
+                let (node, wait) = (self.nodes.get(index), delay.saturating_add(head_start));
                 delay = delay.saturating_add(DIAL_STAGGER);
                 Box::pin(async move {
                     sleep(wait).await;
@@ -260,7 +302,7 @@ impl RequestRouter {
             .preferred
             .compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
         if moved.is_ok() {
-            *self.next_leader_search.lock() = Instant::now();
+            *self.next_search.lock() = Instant::now();
         }
     }
 
@@ -268,24 +310,52 @@ impl RequestRouter {
         self.nodes.iter().position(|node| node.endpoint.slot == slot)
     }
 
-    /// Starts a search for the leader in the background, if one is due.
-    pub(super) fn search_for_leader_if_due(self: &Arc<Self>) {
-        let mut next = self.next_leader_search.lock();
-        if self.nodes.len() > 1 && *next <= Instant::now() {
-            *next = instant_after(LEADER_SEARCH_INTERVAL);
-            tokio::spawn(return_to_leader_later(Arc::downgrade(self)));
+    /// Whether this is a BFT chain, and the node at `index` is not known to belong to the client's organisation.
+    const fn is_foreign(&self, index: usize) -> bool {
+        matches!(self.affinity, Affinity::OwnNodes { count } if index >= count)
+    }
+
+    /// After a request, starts a search in the background for the node that the affinity selects, if one is due.
+    pub(super) fn search_if_due(self: &Arc<Self>, was_submission: bool) {
+        let is_wanted = match self.affinity {
+            Affinity::Leader => was_submission,
+            Affinity::OwnNodes { count } => count > 0 && self.is_foreign(self.preferred.load(Ordering::Relaxed)),
+        };
+        if !is_wanted {
+            return;
         }
+        let mut next = self.next_search.lock();
+        if self.nodes.len() > 1 && *next <= Instant::now() {
+            *next = instant_after(SEARCH_INTERVAL);
+            tokio::spawn(search_later(Arc::downgrade(self)));
+        }
+    }
+
+    /// Prefers the first of the organisation's `count` nodes that serves a linearizable read, and so is not cut off.
+    async fn return_to_own_node(&self, count: usize) -> Option<()> {
+        let read = EncodedRequest::new(&linearizable_probe(), false);
+        for (index, node) in self.nodes.iter().enumerate().take(count) {
+            let (_, result) = self.attempt(node, &read, instant_after(SEARCH_TIMEOUT)).await;
+            if matches!(result, Some(Ok(ResponseBody::Value { .. }))) {
+                self.preferred.store(index, Ordering::Relaxed);
+                return Some(());
+            }
+        }
+        None
     }
 
     /// Finds the leader, connects to it and makes it the preferred node. Other requests do not wait for this. Returns
     /// `None` if it must be retried.
+    ///
+    /// Any node accepts transactions, but a follower validates each one only to forward it. If the clients of a busy or
+    /// distant leader stayed on followers, the network would do that work twice.
     async fn return_to_leader(&self) -> Option<()> {
         let mut attempts = RetryState::new(self.nodes.iter().map(|node| &node.endpoint), None);
         let response = self
             .call_with_failover(
                 &AnyRequestBody::Base(RequestBody::Status),
                 &mut attempts,
-                instant_after(LEADER_SEARCH_TIMEOUT),
+                instant_after(SEARCH_TIMEOUT),
                 None,
             )
             .await
@@ -302,16 +372,16 @@ impl RequestRouter {
     }
 }
 
-/// Switches to the leader after a delay.
-///
-/// Any node accepts transactions, but a follower validates each one only to forward it. If the clients of a busy or
-/// distant leader stayed on followers, the network would do that work twice.
-async fn return_to_leader_later(router: Weak<RequestRouter>) {
-    sleep(LEADER_SEARCH_DELAY).await;
-    if let Some(router) = router.upgrade()
-        && router.return_to_leader().await.is_none()
-    {
-        *router.next_leader_search.lock() = Instant::now();
+/// Switches to the node that the affinity selects, after a delay.
+async fn search_later(router: Weak<RequestRouter>) {
+    sleep(SEARCH_DELAY).await;
+    let Some(router) = router.upgrade() else { return };
+    let found = match router.affinity {
+        Affinity::Leader => router.return_to_leader().await,
+        Affinity::OwnNodes { count } => router.return_to_own_node(count).await,
+    };
+    if found.is_none() {
+        *router.next_search.lock() = Instant::now();
     }
 }
 

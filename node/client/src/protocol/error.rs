@@ -116,7 +116,7 @@ pub enum ChangeRejection {
     NoQuorum {
         /// The number of voters in the current or the requested membership, whichever lacks a quorum.
         voters: u32,
-        /// The quorum size: a majority of `voters`.
+        /// The quorum size: a majority of `voters`, or two thirds on a BFT chain.
         need: u32,
         /// The number of those voters that are responding to the leader.
         answering: u32,

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// membership change.
 pub const MAX_LINKED_NODES: usize = 2 * MAX_NODES;
 
-/// The engine with which a node elects leaders: the `engine` setting of its `node.toml`.
+/// The engine with which a node elects leaders: the `engine` setting of its `node.toml`, or of the genesis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum OrderingEngine {
@@ -23,15 +23,18 @@ pub enum OrderingEngine {
     Raft,
     /// Sequence Paxos with ballot leader election.
     Paxos,
+    /// Byzantine fault-tolerant ordering. The genesis selects it for all nodes.
+    Bft,
 }
 
 impl OrderingEngine {
-    /// The name in `node.toml`.
+    /// The name in `node.toml` or in the genesis.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Raft => "raft",
             Self::Paxos => "paxos",
+            Self::Bft => "bft",
         }
     }
 }
