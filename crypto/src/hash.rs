@@ -114,6 +114,10 @@ pub enum Context {
     ShardBatch,
     /// The message that a witness signs, stating that a block is in the chain that it follows.
     WitnessCosignature,
+    /// The message that a voter of a BFT chain signs for a commit certificate.
+    BftCommit,
+    /// The message that a voter of a BFT chain signs in the first voting phase. It does not prove a commit.
+    BftPrepare,
 }
 
 impl Context {
@@ -206,6 +210,8 @@ impl Context {
             Self::ShardPoint => "quipu v1 shard point",
             Self::ShardBatch => "quipu v1 shard batch",
             Self::WitnessCosignature => "quipu v1 witness cosignature",
+            Self::BftCommit => "quipu v1 bft commit",
+            Self::BftPrepare => "quipu v1 bft prepare",
         }
     }
 }

@@ -89,6 +89,9 @@ pub fn default_parameters(organisations: usize) -> Parameters {
 /// Slots are assigned from 1, ordered by organisation name and then by each node's position in its file, so the order
 /// of `files` does not affect the result.
 ///
+/// For a BFT network, set the result's `format` to [`BFT_HEADER_VERSION`](quipu_ledger::block::BFT_HEADER_VERSION)
+/// before it is signed.
+///
 /// The result is not validated; for example, two organisations may have the same name. Call [`check`] on it.
 #[must_use]
 pub fn assemble(

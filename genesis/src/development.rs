@@ -5,6 +5,7 @@
 
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key::{PublicKey, SecretKey};
+use quipu_ledger::block::HEADER_VERSION;
 use quipu_ledger::membership::{Grant, NamespaceRights, NodeRole};
 
 use crate::ceremony::{self, SignError};
@@ -33,6 +34,21 @@ pub fn genesis(
     administrator: &SecretKey,
     client: PublicKey,
 ) -> Result<GenesisDocument, SignError> {
+    genesis_in_format(HEADER_VERSION, name, time, nodes, administrator, client)
+}
+
+/// Like [`genesis`], with another [chain format](GenesisDocument::format).
+///
+/// # Errors
+/// Like [`genesis`], and if the format is unknown.
+pub fn genesis_in_format(
+    format: u8,
+    name: &str,
+    time: TimeMs,
+    nodes: &[NodeFile],
+    administrator: &SecretKey,
+    client: PublicKey,
+) -> Result<GenesisDocument, SignError> {
     let mut organisation =
         OrganisationFile::new(ORGANISATION, administrator.public()).with_member(CLIENT, client, &[WRITER]);
     for node in nodes {
@@ -51,6 +67,7 @@ pub fn genesis(
     };
     let parameters = ceremony::default_parameters(1);
     let mut document = ceremony::assemble(name, time, &[organisation], vec![rights], parameters);
+    document.format = format;
     ceremony::sign(&mut document, ORGANISATION, administrator)?;
     Ok(document)
 }

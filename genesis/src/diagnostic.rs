@@ -229,6 +229,15 @@ pub enum GenesisProblem {
     /// A witness policy breaks one of its rules.
     #[error(transparent)]
     WitnessPolicy(WitnessPolicyError),
+    /// The `engine` of a genesis does not match its `format`.
+    #[error(
+        "does not match the format; write format = 3 and engine = \"bft\", or format = 2 and no engine (each node then \
+         chooses Raft or Paxos in its node.toml)"
+    )]
+    WrongEngine,
+    /// A genesis for the BFT engine turns certificates off.
+    #[error("must be true, because the BFT engine commits blocks with certificates")]
+    CertificatesRequired,
 }
 
 impl GenesisProblem {
@@ -258,6 +267,8 @@ impl GenesisProblem {
             Self::Stale { .. } => "stale_signature",
             Self::WrongSignature => "wrong_signature",
             Self::WitnessPolicy(_) => "witness_policy",
+            Self::WrongEngine => "wrong_engine",
+            Self::CertificatesRequired => "certificates_required",
         }
     }
 }

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use quipu_crypto::id::{NetworkId, Slot, TimeMs};
 use quipu_crypto::signature::Signature;
-use quipu_ledger::block::HEADER_VERSION;
+use quipu_ledger::block::{BFT_HEADER_VERSION, HEADER_VERSIONS};
 use quipu_ledger::membership::Membership;
 
-use crate::diagnostic::{DiagnosticCollector, GenesisDiagnostic, GenesisDiagnostics, TomlLocation};
+use crate::diagnostic::{DiagnosticCollector, GenesisDiagnostic, GenesisDiagnostics, GenesisProblem, TomlLocation};
 use crate::file::{self, FileError};
 use crate::genesis::Genesis;
 use crate::parse::reader::TableReader;
@@ -25,7 +25,8 @@ use crate::{text, validate, writer};
 /// signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GenesisDocument {
-    /// The chain format version, from 1 to [`HEADER_VERSION`]. It cannot be changed later.
+    /// The chain format version, one of [`HEADER_VERSIONS`]. [`BFT_HEADER_VERSION`] selects the BFT engine. It cannot
+    /// be changed later.
     pub format: u8,
     /// The name of the network.
     pub name: String,
@@ -97,7 +98,7 @@ impl GenesisDocument {
         let mut diagnostics = DiagnosticCollector::default();
         let mut top = TableReader::new(TomlLocation::top(), reader::parse(text)?, &mut diagnostics);
         let mut document = Self {
-            format: top.format(HEADER_VERSION, "format = 2")?,
+            format: parse_format(&mut top)?,
             name: top
                 .string("name", "name = \"...\", the name of the network", |name| {
                     Ok(name.to_owned())
@@ -176,4 +177,17 @@ impl GenesisDocument {
     pub fn validate(&self) -> Result<Genesis, GenesisDiagnostics> {
         Genesis::new(self)
     }
+}
+
+/// Reads `format` and `engine`. The engine follows from the format, but the file names it for those who review it.
+fn parse_format(top: &mut TableReader<'_>) -> Result<u8, GenesisDiagnostics> {
+    let format = top.format(*HEADER_VERSIONS.end(), "format = 2")?;
+    if format == BFT_HEADER_VERSION {
+        top.string("engine", "engine = \"bft\", which format 3 requires", |engine| {
+            (engine == "bft").then_some(()).ok_or(GenesisProblem::WrongEngine)
+        });
+    } else {
+        top.optional_string::<()>("engine", |_| Err(GenesisProblem::WrongEngine));
+    }
+    Ok(format)
 }

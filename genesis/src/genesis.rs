@@ -5,7 +5,7 @@
 
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::{NetworkId, TimeMs};
-use quipu_ledger::block::Block;
+use quipu_ledger::block::{BFT_HEADER_VERSION, Block};
 use quipu_ledger::codec;
 use quipu_ledger::limits::{MAX_BLOCK_BYTES, MAX_HEADER_BYTES};
 use quipu_ledger::membership::{Membership, MembershipRecord};
@@ -73,6 +73,12 @@ impl Genesis {
     #[must_use]
     pub fn format(&self) -> u8 {
         self.0.version
+    }
+
+    /// Returns whether the BFT engine orders the chain, which follows from its format.
+    #[must_use]
+    pub fn is_bft(&self) -> bool {
+        self.0.version == BFT_HEADER_VERSION
     }
 
     /// Returns the name of the network.

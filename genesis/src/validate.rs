@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_crypto::key::PublicKey;
-use quipu_ledger::block::{HEADER_VERSION, HEADER_VERSIONS};
+use quipu_ledger::block::{BFT_HEADER_VERSION, HEADER_VERSIONS};
 use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS, MAX_NODES};
 use quipu_ledger::membership::{Grant, Member, NamespaceRights, Node, NodeRole, Organisation, Parameters};
 
@@ -24,7 +24,7 @@ pub(crate) fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
     let membership = &document.membership;
     let mut validator = GenesisValidator::default();
     if !HEADER_VERSIONS.contains(&document.format) {
-        let (found, latest) = (document.format.into(), HEADER_VERSION);
+        let (found, latest) = (document.format.into(), *HEADER_VERSIONS.end());
         let problem = GenesisProblem::UnknownFormat { found, latest };
         validator.diagnostics.push(TomlLocation::top().field("format"), problem);
     }
@@ -40,6 +40,12 @@ pub(crate) fn check(document: &GenesisDocument) -> Vec<GenesisDiagnostic> {
     }
     validator.check_organisations(&membership.organisations);
     validator.check_parameters(&membership.parameters, membership.organisations.len());
+    if document.format == BFT_HEADER_VERSION && !membership.parameters.certificates {
+        let location = TomlLocation::table("parameters").field("certificates");
+        validator
+            .diagnostics
+            .push(location, GenesisProblem::CertificatesRequired);
+    }
     validator.check_members(&membership.members);
     validator.check_namespaces(&membership.namespaces, &membership.members);
     validator.check_nodes(&membership.nodes);

@@ -5,6 +5,7 @@
 
 use std::fmt::{Display, Write};
 
+use quipu_ledger::block::BFT_HEADER_VERSION;
 use quipu_ledger::membership::{Member, Node, NodeRole, Parameters};
 use quipu_ledger::witness::WitnessPolicy;
 use toml::Value;
@@ -120,6 +121,9 @@ impl TomlWriter {
 /// Formats a genesis file. A golden test pins the output, including its comments.
 pub(crate) fn format_genesis(document: &GenesisDocument) -> String {
     let mut writer = TomlWriter::new(GENESIS_HEADER, document.format);
+    if document.format == BFT_HEADER_VERSION {
+        writer.string("engine", "bft");
+    }
     writer.string("name", &document.name);
     writer.string("time", text::write_time(document.time));
     writer.parameters(&document.membership.parameters);

@@ -215,7 +215,8 @@ u64 = Kind(lambda source: source.varint(64), varint)
 boolean = only(u8, lambda byte: byte <= 1, "a bool")
 version1 = only(u8, lambda version: version == 1, "a version")
 version2 = only(u8, lambda version: version == 2, "a version")
-chain_format = only(u8, lambda version: version in (1, 2), "a version")
+BFT_FORMAT = 3  # section 31
+chain_format = only(u8, lambda version: version in (1, 2, BFT_FORMAT), "a version")
 blob = Kind(lambda source: source.take(source.varint(64)), lambda data: varint(len(data)) + data)
 text = Kind(read_text, lambda string: blob.write(string.encode()))
 nonce16, hash32, key32, signature64 = fixed(16), fixed(32), fixed(32), fixed(64)
@@ -362,9 +363,9 @@ def is_sound_key(key):
 SignatureEntry = structure(slot=u32, outgoing=boolean, signature=signature64)
 
 
-def check_majority(electorate, entries, statement):
+def check_majority(electorate, entries, statement, is_bft: bool = False):
     """More than half of the voters have signed, of both sets while a change is under way. What the one in a slot has
-    signed is `statement(slot)`."""
+    signed is `statement(slot)`. A BFT chain needs two thirds of each set."""
     places = [(entry.slot, entry.outgoing) for entry in entries]
     expect(len(places) <= 128 and is_sorted(places), "its signatures are not sorted, each once")
     incoming, outgoing = ({voter.slot: voter.key for voter in voters} for voters in electorate)
@@ -377,6 +378,8 @@ def check_majority(electorate, entries, statement):
         made.add((slot, key))
     for voters in [incoming, outgoing] if outgoing else [incoming]:
         expect(2 * len(voters.items() & made) > len(voters), "its signatures are no majority")
+        if is_bft:
+            expect(3 * len(voters.items() & made) >= 2 * len(voters), "fewer than two thirds of the voters have signed")
 
 
 def is_sorted(values):
@@ -471,8 +474,9 @@ def check_certificate(certificate, named, electorate):
     expect((certificate.height, certificate.hash) == (header.height, named.hash), "the certificate is of another block")
     expect(certificate.membership == header.membership, "the certificate is not by the membership in force")
     expect(certificate.view == header.term, "the certificate is not of the term of its block")
-    statement = H("commit", encode(CommitStatement, (header.network, *certificate[:-1])))
-    check_majority(electorate, certificate.signatures, lambda _: statement)
+    is_bft = header.version == BFT_FORMAT
+    statement = H("bft commit" if is_bft else "commit", encode(CommitStatement, (header.network, *certificate[:-1])))
+    check_majority(electorate, certificate.signatures, lambda _: statement, is_bft)
 
 
 def signers(certificate, electorate):
@@ -519,6 +523,11 @@ def check_form(membership):
     expect(all(node.slot < next_slot for node in [*nodes, *outgoing]), "one of its slots is still to be given")
     expect(10_000 <= parameters.max_lifetime_ms <= 86_400_000, "its longest lifetime is out of range")
     expect(1 <= parameters.approvals <= len(organisations), "its number of approvals is out of range")
+
+
+def check_fits_format(membership: Any, version: int) -> None:
+    """What section 31 requires of a membership in a chain of this format."""
+    expect(version != BFT_FORMAT or membership.parameters.certificates, "certificates must stay on in a BFT chain")
 
 
 # --- Section 5: blocks ----------------------------------------------------------------------------------------------
@@ -665,13 +674,16 @@ def read_genesis(data):
     """The name of the network, and block 0 as it travels, by a genesis file that every organisation has signed."""
     table = tomllib.loads(data.decode())
     version = table.pop("format")
-    expect(type(version) is int and version in (1, 2), "its format is unknown")
+    expect(type(version) is int and version in (1, 2, BFT_FORMAT), "its format is unknown")
+    engine = "bft" if version == BFT_FORMAT else None
+    expect(table.pop("engine", None) == engine, 'it must have engine = "bft" in format 3, and no engine otherwise')
     approvals = [fields(entry, "organisation", "network", "signature") for entry in table.pop("approval", [])]
     unknown = table.keys() - {"name", "time", "parameters", "organisation", "member", "namespace", "node"}
     expect(not unknown, f"it has unknown fields: {', '.join(unknown)}")
     canonical = encode(Genesis, (version, table["name"], read_time(table["time"]), read_membership(table)))
     genesis, network = decode(Genesis, canonical), H("network", canonical)
     check_form(genesis.membership)
+    check_fits_format(genesis.membership, version)
     for name, key in genesis.membership.organisations:
         signatures = [signature for by, signed, signature in approvals if (by, signed) == (name, network.hex())]
         expect(signatures, f"{name} has not signed it, or has signed another text of it")
@@ -1682,7 +1694,7 @@ def check_votes(block, parent, electorate):
         vote = header.network, "raft", header.term, header.proposer, voter, block_id(parent)
         return H("vote", encode(VoteStatement, vote))
 
-    check_majority(electorate, block.items, statement)
+    check_majority(electorate, block.items, statement, header.version == BFT_FORMAT)
 
 
 def check_proposer(block, membership):
@@ -1718,6 +1730,7 @@ def check_joint(block, in_force):
     check_request(request, change_hash(request), approvals, block, in_force)
     expect(not asked.outgoing, "it asks for outgoing nodes")
     check_form(asked)
+    check_fits_format(asked, block.header.version)
     former = [node for node in now.nodes if node.role == "voter"]
     both = now._replace(nodes=asked.nodes, outgoing=former, next_slot=asked.next_slot)
     expect(block.membership == both, "its membership is not the one in force with the nodes asked for")
@@ -1879,9 +1892,9 @@ def expect_below(height, block_hash, beside, above):
     expect(leads, f"block {height} in it is not in the chain of block {top}")
 
 
-def read_roll(roll, footing):
+def read_roll(roll, footing, read: Callable[[bytes], Any] = read_header):
     """The header of a membership block, and the voters that it commits to."""
-    named = read_header(footing.header if roll.header is None else roll.header)
+    named = read(footing.header if roll.header is None else roll.header)
     root = bind("body root", 1, record_root(roll.electorate, roll.record))
     committed = named.header.kind, named.header.item_count, named.header.body_root
     expect(committed == ("membership", 1, root), "voters in it are not those of a membership block")
@@ -1915,9 +1928,18 @@ class Voters:
         self.passed.append(named)
         self.known += [*electorate.voters, *electorate.outgoing]
 
+    def read_header(self, data: bytes) -> Any:
+        """Decodes a header of a proof."""
+        return read_header(data)
+
+    def expect_format(self, header: Any) -> None:
+        """A header must not claim a format with other quorums than the genesis."""
+        is_same = (header.version == BFT_FORMAT) == (self.passed[0].header.version == BFT_FORMAT)
+        expect(is_same, "a header in it has another chain format than the genesis")
+
     def stand(self, footing):
         """A header that stands on the membership block in force."""
-        named, begin = read_header(footing.header), self.in_force.header
+        named, begin = self.read_header(footing.header), self.in_force.header
         expect(named.header.network == self.passed[0].header.network, "a header in it is of another network")
         expect(named.header.membership == begin.height, "a header in it is under another membership")
         if begin.height > 0 or footing.path:
@@ -1927,6 +1949,7 @@ class Voters:
     def check(self, footing, certificate):
         """The header that these voters have certified."""
         named = self.stand(footing)
+        self.expect_format(named.header)
         check_certificate(certificate, named, self.electorate)
         return named
 
@@ -1934,7 +1957,7 @@ class Voters:
         """The header that a majority has certified: of these voters, or of later ones for whom these speak."""
         footing, certificate, roll = attested
         if roll is not None:
-            later, electorate = read_roll(roll, footing)
+            later, electorate = read_roll(roll, footing, self.read_header)
             if later.hash != self.in_force.hash:
                 self.expect_consent(later, signers(certificate, electorate))
                 self.enter(later, electorate)
@@ -1954,7 +1977,7 @@ class Voters:
         certified = self.hear(shown.certified)
         if shown.naming is None:
             return certified, certified
-        naming = read_header(shown.naming.header)
+        naming = self.read_header(shown.naming.header)
         expect_below(naming.header.height, naming.hash, shown.naming.path, certified)
         return certified, naming
 
@@ -1967,6 +1990,7 @@ class Voters:
         """Goes on to the next membership block, by the rules of section 12."""
         parent, block = read_header(change.parent), read_block(change.block)
         expect(block.change, "it is no membership block")
+        self.expect_format(block.header)
         expect((self.block is None) == (change.before is not None), "the membership before is missing or too much")
         before = self.block or read_block(change.before)
         expect(before.hash == self.in_force.hash, "it shows another membership before")
@@ -2412,6 +2436,14 @@ class LinkVoters(Voters):
         height, term, block_hash = link.membership
         # A link has no header of its membership block, but has all of it that signed steps need.
         self.enter(Named(SimpleNamespace(network=link.network, height=height, term=term), block_hash), link.voters)
+
+    def read_header(self, data: bytes) -> Any:
+        """Accepts any version, as the nodes do, and replaces it with the format whose quorums apply."""
+        version = 2
+        return Named(decode(Header, bytes([version]) + data[1:], 512), H("header", data))
+
+    def expect_format(self, header: Any) -> None:
+        """A link has no format. The hash contexts keep a signature from counting under the wrong one."""
 
 
 def proven_value(link: Any, key: bytes, data: bytes) -> bytes:
@@ -3896,11 +3928,15 @@ def check_evidence(data, zero):
     voters, lie = Voters(zero), LIES[name]
     voters.follow(steps)
     keys = {voter.key: voter for voter in voters.known if voter.slot == by}
-    hashes = []
+    # On a BFT chain, both commit statements must be signed in the same voting phase.
+    has_phases = name == "two_stored" and zero.header.version == BFT_FORMAT
+    hashes, contexts = [], ["bft commit", "bft prepare"] if has_phases else [lie.context]
     for statement, signature in [proof.said] if name == "false_result" else proof:
-        hashes.append(H(lie.context, encode(lie.statement, statement)))
+        encoded = encode(lie.statement, statement)
+        hashes.append(H(lie.context, encoded))
         expect(statement.network == zero.header.network, "a statement in it is of another network")
-        expect(any(verify(key, hashes[-1], signature) for key in keys), f"slot {by} has not signed a statement in it")
+        contexts = [context for context in contexts if any(verify(key, H(context, encoded), signature) for key in keys)]
+        expect(contexts, f"slot {by} has not signed a statement in it")
     if name == "false_result":
         check_false_result(proof, voters, by)
     else:

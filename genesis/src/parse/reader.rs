@@ -183,7 +183,8 @@ impl<'a> TableReader<'a> {
             Some(other) => self.report_wrong_type("format", &other, "an integer"),
             None => {}
         }
-        Ok(latest)
+        // A placeholder that requires no further fields.
+        Ok(1)
     }
 
     /// Takes the required table `[field]`. Records a diagnostic and returns `None` if it is missing or is not a table.

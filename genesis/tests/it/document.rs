@@ -87,16 +87,45 @@ fn invalid_toml_is_reported_with_its_line_and_column() {
 #[test]
 fn a_file_of_a_later_format_is_refused_for_that_alone() {
     check(
-        "format = 3\nshape = \"unheard of\"",
-        "top of the file, format: is 3, but this program reads formats 1 to 2; \
+        "format = 4\nshape = \"unheard of\"",
+        "top of the file, format: is 4, but this program reads formats 1 to 3; \
          use the version of quipu that wrote the file",
     );
 }
 
 #[test]
+fn format_3_needs_the_bft_engine_and_certificates() {
+    let document = fixture::signed_by_all(GenesisDocument {
+        format: 3,
+        ..unsigned()
+    });
+    let (text, bft) = (document.to_toml(), "format = 3\nengine = \"bft\"");
+    assert_eq!(GenesisDocument::parse(&text).unwrap(), document);
+    let [genesis, raft] = [document, signed()].map(|document| document.validate().unwrap());
+    assert!(genesis.is_bft() && genesis.block().header().is_bft() && !raft.is_bft());
+    assert_ne!(genesis.network_id(), raft.network_id());
+
+    for (from, to, code) in [
+        (bft, "format = 3", "missing"),
+        (bft, "format = 3\nengine = \"raft\"", "wrong_engine"),
+        (bft, "format = 2\nengine = \"bft\"", "wrong_engine"),
+        (bft, "format = 2\nengine = \"raft\"", "wrong_engine"),
+        ("certificates = true", "certificates = false", "certificates_required"),
+    ] {
+        let parsed = GenesisDocument::parse(&text.replace(from, to));
+        let findings = parsed.and_then(|document| document.validate()).unwrap_err().into_vec();
+        assert_eq!(
+            Vec::from_iter(findings.iter().map(|found| found.problem.code())),
+            [code],
+            "{to}"
+        );
+    }
+}
+
+#[test]
 fn tables_of_the_wrong_shape_are_found() {
     let unknown = "unknown field; correct its spelling or remove it \
-                   (known: format, name, time, parameters, organisation, member, namespace, node, approval)";
+                   (known: format, engine, name, time, parameters, organisation, member, namespace, node, approval)";
     let none = "none is defined; a network needs at least one [[organisation]]";
     check(
         &edited("[parameters]", "node_count = 4\n[parameters]").replacen("[[organisation]]", "[[organisations]]", 3),

@@ -16,7 +16,7 @@ use crate::chain::voter_set::VoterSet;
 use crate::encoding::codec::{self, DecodeError};
 use crate::encoding::limits::{MAX_LINK_PROOF_BYTES, MAX_TRANSACTION_BYTES};
 use crate::proofs::proof::{PROOF_VERSION, StateProof, StateQuery};
-use crate::proofs::receipt::{CertifiedHeader, TrustedVoters, VerifyPolicy, VoterSetTransition};
+use crate::proofs::receipt::{CertifiedHeader, RuleSource, TrustedVoters, VerifyPolicy, VoterSetTransition};
 
 /// The start of the key of every link in the system namespace.
 pub const LINK_PREFIX: &str = "link/";
@@ -91,6 +91,11 @@ impl Link {
     }
 
     fn trusted_voters(&self) -> TrustedVoters {
-        TrustedVoters::from_voter_set(self.network, self.membership, self.voters.clone())
+        TrustedVoters::from_voter_set(
+            self.network,
+            self.membership,
+            self.voters.clone(),
+            RuleSource::AlwaysMajority,
+        )
     }
 }

@@ -9,7 +9,7 @@ mod header;
 
 use std::sync::Arc;
 
-pub use header::{BlockKind, ExecutionCommitment, HEADER_VERSION, HEADER_VERSIONS, Header};
+pub use header::{BFT_HEADER_VERSION, BlockKind, ExecutionCommitment, HEADER_VERSION, HEADER_VERSIONS, Header};
 use quipu_crypto::hash::{Context, Hash};
 use quipu_crypto::id::BlockId;
 use quipu_crypto::merkle;

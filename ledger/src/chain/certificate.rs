@@ -1,4 +1,4 @@
-//! Commit certificates: signatures by a majority of the voters that they durably stored a block in the same term.
+//! Commit certificates: signatures by a quorum of the voters that they durably stored a block in the same term.
 //!
 //! The encoding can never change, because headers commit to a certificate's digest. Nodes and auditors both check
 //! certificates with [`verify`].
@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::chain::block::Header;
 use crate::chain::membership::Membership;
-use crate::chain::quorum;
-use crate::chain::quorum::QuorumError;
+use crate::chain::quorum::{QuorumError, QuorumRule};
 use crate::chain::vote::{EngineId, SignatureEntry};
 use crate::chain::voter_set::VoterSet;
 #[doc(hidden)]
@@ -35,10 +34,32 @@ pub struct CommitStatement {
 }
 
 impl CommitStatement {
-    /// The hash that voters sign.
+    /// The hash that voters sign under Raft and Paxos.
     #[must_use]
     pub fn digest(&self) -> Hash {
         Hash::of(Context::Commit, &[&codec::encode(self)])
+    }
+
+    /// The hash that voters of a BFT chain sign for a commit certificate. It differs from [`Self::digest`], so that a
+    /// verifier that counts only a majority accepts none of their signatures.
+    #[must_use]
+    pub fn bft_commit_digest(&self) -> Hash {
+        Hash::of(Context::BftCommit, &[&codec::encode(self)])
+    }
+
+    /// The hash that voters of a BFT chain sign in the first voting phase. Such signatures never enter the chain.
+    #[must_use]
+    pub fn bft_prepare_digest(&self) -> Hash {
+        Hash::of(Context::BftPrepare, &[&codec::encode(self)])
+    }
+
+    /// The hash that the signers of a commit certificate sign on a chain with this rule.
+    #[must_use]
+    pub fn digest_under(&self, rule: QuorumRule) -> Hash {
+        match rule {
+            QuorumRule::Majority => self.digest(),
+            QuorumRule::Byzantine => self.bft_commit_digest(),
+        }
     }
 
     /// Builds a certificate from signatures over this statement, which must be unique and sorted by (slot, outgoing).
@@ -55,7 +76,7 @@ impl CommitStatement {
     }
 }
 
-/// Proof that a block is committed: a majority's signatures over one [`CommitStatement`].
+/// Proof that a block is committed: a quorum's signatures over one [`CommitStatement`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
     /// The consensus engine that ordered the block.
@@ -112,7 +133,7 @@ pub enum CertificateError {
 }
 
 /// Checks that `certificate` proves that the block with `header` is committed. `membership` must be the one in force at
-/// that height.
+/// that height. The header's version selects the [`QuorumRule`].
 ///
 /// The signers must have accepted the block in the block's own term. In Raft, a block from an earlier term can still be
 /// replaced even if a majority stores it, so a certificate from any other term proves nothing.
@@ -134,6 +155,17 @@ pub fn verify_with_voter_set(
     voter_set: &VoterSet,
     verified: bool,
 ) -> Result<(), CertificateError> {
+    verify_under(QuorumRule::of(header.version), certificate, header, voter_set, verified)
+}
+
+/// Like [`verify_with_voter_set`], but ignores the header's version.
+pub(crate) fn verify_under(
+    rule: QuorumRule,
+    certificate: &Certificate,
+    header: &Header,
+    voter_set: &VoterSet,
+    verified: bool,
+) -> Result<(), CertificateError> {
     if (certificate.height, certificate.hash) != (header.height, header.hash()) {
         return Err(CertificateError::WrongBlock);
     }
@@ -147,12 +179,6 @@ pub fn verify_with_voter_set(
             }
         }
     }
-    let digest = certificate.statement(header.network).digest();
-    let statement = |_| digest;
-    Ok(quorum::check_with_voter_set(
-        voter_set,
-        &certificate.signatures,
-        &statement,
-        verified,
-    )?)
+    let digest = certificate.statement(header.network).digest_under(rule);
+    Ok(rule.check(voter_set, &certificate.signatures, &|_| digest, verified)?)
 }

@@ -19,12 +19,14 @@ use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::merkle::{self, Frontier};
 pub(crate) use reconfiguration::check_approvals;
+use reconfiguration::check_membership_of;
 pub use reconfiguration::{MembershipError, check_membership};
 pub use recovery::RecoveryBlockError;
 
 use crate::chain::block::{Block, BlockError, BlockKind, Body, ExecutionCommitment, Header, Items};
 use crate::chain::certificate::{self, Certificate};
 use crate::chain::membership::{Membership, MembershipRecord};
+use crate::chain::quorum::QuorumRule;
 use crate::chain::vote::{EngineId, SignatureEntry, VoteStatement};
 #[doc(hidden)]
 pub use crate::compat::in_rules::*;
@@ -88,6 +90,11 @@ pub trait Ancestors {
     fn header(&self, height: Height) -> Option<(Hash, Header)>;
     /// The membership in this chain's membership block at `height`, if available.
     fn membership(&self, height: Height) -> Option<Arc<Membership>>;
+    /// Whether the caller has already verified exactly this commit certificate, signatures included. The rules then
+    /// skip the verification of its signatures, and check everything else.
+    fn is_verified(&self, _certificate: &Certificate) -> bool {
+        false
+    }
 }
 
 /// An empty [`Ancestors`], which suffices if a block has no certificate or certifies its parent.
@@ -159,7 +166,7 @@ impl ChainTip {
         if block.signature().is_some() {
             return Err(BlockValidationError::WrongGenesis("signature"));
         }
-        check_membership(membership)?;
+        check_membership_of(header, membership)?;
         if !membership.outgoing.is_empty() {
             return Err(BlockValidationError::WrongGenesis("outgoing voters"));
         }
@@ -431,7 +438,9 @@ impl ChainTip {
             };
             statement.hash()
         };
-        crate::chain::quorum::check(&self.in_force.membership, votes, &statement).map_err(BlockValidationError::Votes)
+        QuorumRule::of(header.version)
+            .check(&self.in_force.membership.electorate(), votes, &statement, false)
+            .map_err(BlockValidationError::Votes)
     }
 
     fn check_certificate(
@@ -454,7 +463,9 @@ impl ChainTip {
         } else {
             ancestors.membership(header.membership).ok_or(unknown)?
         };
-        certificate::verify(certificate, &header, &membership).map_err(BlockValidationError::Certificate)
+        let verified = ancestors.is_verified(certificate);
+        certificate::verify_with_voter_set(certificate, &header, &membership.electorate(), verified)
+            .map_err(BlockValidationError::Certificate)
     }
 
     /// Returns the tip after `block` without validating it, for a block that was built locally or validated earlier.

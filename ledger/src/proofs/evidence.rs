@@ -120,14 +120,12 @@ impl Evidence {
             keys.extend(voters.keys(slot));
         }
         let signer = |(hash, signature): (Hash, Signature)| {
-            let mut signers = keys.iter().filter(|(key, _)| signature::verify(key, &hash, &signature));
-            signers.next().cloned().ok_or(EvidenceError::NotSigned(slot))
+            keys.iter().find(|(key, _)| signature::verify(key, &hash, &signature))
         };
-        let (first, second) = self.lie.signatures();
-        let (key, node) = signer(first)?;
-        if let Some(second) = second {
-            signer(second)?;
-        }
+        let mut possible = self.lie.possible_signatures(genesis.header()).into_iter();
+        let signed = possible
+            .find_map(|(first, second)| signer(first).filter(|_| second.is_none_or(|second| signer(second).is_some())));
+        let (key, node) = signed.cloned().ok_or(EvidenceError::NotSigned(slot))?;
         self.lie.check_certified(voters)?;
         Ok(VerifiedEvidence {
             slot,

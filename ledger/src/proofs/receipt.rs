@@ -20,7 +20,7 @@ use quipu_crypto::id::{Height, TimeMs, TransactionId};
 use quipu_crypto::merkle::InclusionProof;
 use serde::{Deserialize, Serialize};
 pub use verified::VerifiedReceipt;
-pub(crate) use voter_transitions::TrustedVoters;
+pub(crate) use voter_transitions::{RuleSource, TrustedVoters};
 
 use crate::chain::block::{Block, ExecutionCommitment};
 use crate::chain::operation::Version;

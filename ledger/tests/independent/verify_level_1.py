@@ -1,4 +1,4 @@
-"""Checks `tools/verifiers/verify.py` on examples of levels 1 and 4 to 6 (sections 21, 25, 26 and 30 of FORMAT.md).
+"""Checks `tools/verifiers/verify.py` on examples of levels 1 and 4 to 6, and of chain format 3 (see FORMAT.md).
 
     python3 ledger/tests/independent/verify_level_1.py ledger/vectors-level-1.json
 
@@ -82,6 +82,18 @@ def check_chain(example: dict[str, Any]) -> None:
         assert_same(state.get(key), example["state"].get(key), f"the record {key}")
 
 
+def check_file(example: dict[str, Any], zero: str) -> None:
+    """Verifies a receipt, a state proof or evidence, which must be refused if and only if it has a `fault`."""
+    check = {"receipt": v.check_receipt, "proof": v.check_state_proof, "evidence": v.check_evidence}[example["kind"]]
+    try:
+        check(bytes.fromhex(example["bytes"]), v.read_block(bytes.fromhex(zero)))
+    except v.Wrong as fault:
+        if example["fault"] is None or example["fault"] not in str(fault):
+            raise SystemExit(f"{example['why']}: {fault}") from None
+    else:
+        assert_same(None, example["fault"], example["why"])
+
+
 def main() -> None:
     vectors = json.loads(Path(sys.argv[1]).read_text(encoding="utf-8"))
     for example in vectors.get("encodings", []):
@@ -90,6 +102,8 @@ def main() -> None:
         check_malformed(example)
     for example in vectors.get("readings", []):
         check_reading(example)
+    for example in vectors.get("files", []):
+        check_file(example, vectors["block_0"])
     for example in vectors["chains"]:
         check_chain(example)
 

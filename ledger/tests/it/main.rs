@@ -21,6 +21,7 @@ mod python;
 // Tests.
 mod applications;
 mod backup;
+mod bft;
 mod cel;
 mod certificates;
 mod copies;

@@ -67,7 +67,7 @@ fn a_chain_of_two_terms_is_accepted() {
 
 #[test]
 fn a_chain_keeps_the_format_of_its_genesis() {
-    for (format, other) in [(1, 2), (2, 1)] {
+    for (format, other) in [(1, 2), (2, 1), (2, 3), (3, 2)] {
         let tip = opened_on(&genesis_in(format, 1, membership(3)), Term(1), &[0, 2]);
         assert_eq!(tip.header().version, format);
         let code = refused(&tip, transactions_of(Vec::new()), |header| header.version = other);

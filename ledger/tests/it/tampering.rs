@@ -430,6 +430,7 @@ fn records_of_meta_are_named() {
     for name in [meta::VOTE, meta::COMMIT, meta::START, meta::SIGNED, &promise] {
         check("changed_record", name, &[0xff; 7]);
     }
+    check("changed_record", b"lock", &[[2].as_slice(), &[0; 35]].concat());
     check("changed_record", b"promise/1", b"");
     check("extra_record", b"other", b"1");
 }

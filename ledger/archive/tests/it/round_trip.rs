@@ -16,8 +16,8 @@ use crate::memory::Memory;
 use crate::parts::{Following, Parts};
 
 #[test]
-fn a_chain_is_read_back_and_verified_in_both_formats() {
-    for (format, lag, length) in [(1, 1, 1), (1, 3, 8), (2, 1, 4), (2, 5, 2), (2, 2, 1024)] {
+fn a_chain_is_read_back_and_verified_in_every_format() {
+    for (format, lag, length) in [(1, 1, 1), (1, 3, 8), (2, 1, 4), (2, 5, 2), (2, 2, 1024), (3, 3, 4)] {
         let (chain, dir) = (Chain::busy(format, lag), tempfile::tempdir().unwrap());
         let backend = directory(&dir.path().join("new/archive"));
         let writer = chain.store(&backend, length).unwrap();

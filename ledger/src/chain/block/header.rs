@@ -14,8 +14,10 @@ use crate::encoding::codec;
 
 /// The format version of newly founded networks. A network's genesis and all its headers have the same version.
 pub const HEADER_VERSION: u8 = 2;
-/// The supported format versions. They differ only in [`Header::digesting`].
-pub const HEADER_VERSIONS: RangeInclusive<u8> = 1..=HEADER_VERSION;
+/// The format version of networks that are founded with the BFT engine.
+pub const BFT_HEADER_VERSION: u8 = 3;
+/// The supported format versions. They differ only in [`Header::digesting`] and [`Header::is_bft`].
+pub const HEADER_VERSIONS: RangeInclusive<u8> = 1..=BFT_HEADER_VERSION;
 
 /// The kind of a block, which determines the items in its body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,6 +104,13 @@ impl Header {
     #[must_use]
     pub fn hash(&self) -> Hash {
         Hash::of(Context::Header, &[&codec::encode(self)])
+    }
+
+    /// Whether the BFT engine orders this chain. Its quorums then follow
+    /// [`QuorumRule::Byzantine`](crate::quorum::QuorumRule::Byzantine), and its certificates cannot be turned off.
+    #[must_use]
+    pub const fn is_bft(&self) -> bool {
+        self.version == BFT_HEADER_VERSION
     }
 
     /// Whether this chain's state digest covers values or their hashes.

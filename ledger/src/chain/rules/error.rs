@@ -132,6 +132,9 @@ pub enum BlockValidationError {
     /// The signature does not verify under the proposer's key.
     #[error("invalid signature of the proposer, slot {0}")]
     WrongSignature(Slot),
+    /// A membership of a BFT chain turns certificates off.
+    #[error("membership: certificates must stay on, because the BFT engine commits blocks with them")]
+    CertificatesRequired,
 }
 
 impl BlockValidationError {
@@ -162,7 +165,7 @@ impl BlockValidationError {
             Self::Certificate(_) => "wrong_certificate",
             Self::NoOwnVote(_) => "no_own_vote",
             Self::Votes(_) => "wrong_votes",
-            Self::Membership(_) => "wrong_membership",
+            Self::Membership(_) | Self::CertificatesRequired => "wrong_membership",
             Self::Change(_) => "wrong_change",
             Self::Recovery(_) => "wrong_recovery",
             Self::NotSigned => "not_signed",

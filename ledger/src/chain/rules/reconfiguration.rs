@@ -9,7 +9,7 @@ use quipu_crypto::id::{Height, Slot, TimeMs};
 use quipu_crypto::signature::{self, Signature};
 
 use super::{Ancestors, BlockValidationError, ChainTip};
-use crate::chain::block::Block;
+use crate::chain::block::{Block, Header};
 use crate::chain::certificate::Certificate;
 use crate::chain::membership::{Membership, MembershipRecord, Node, SignedRequest};
 use crate::encoding::limits::{MAX_LIFETIME_RANGE_MS, MAX_MEMBERS, MAX_NODES};
@@ -156,6 +156,15 @@ pub fn check_membership(membership: &Membership) -> Result<(), MembershipError> 
     let approvals = usize::try_from(parameters.approvals).unwrap_or(usize::MAX);
     if approvals == 0 || approvals > membership.organisations.len() {
         return Err(MembershipError::Parameter("approvals"));
+    }
+    Ok(())
+}
+
+/// Checks that a membership is well-formed, and allowed in the chain format of `header`.
+pub(super) fn check_membership_of(header: &Header, membership: &Membership) -> Result<(), BlockValidationError> {
+    check_membership(membership)?;
+    if header.is_bft() && !membership.parameters.certificates {
+        return Err(BlockValidationError::CertificatesRequired);
     }
     Ok(())
 }
@@ -318,7 +327,7 @@ impl ChainTip {
             MembershipRecord::Genesis(_) => Err(MembershipChangeError::GenesisAgain.into()),
             MembershipRecord::Joint { membership, request } => {
                 self.check_joint(block.header().time, membership, request)?;
-                Ok(check_membership(&request.request.membership)?)
+                check_membership_of(block.header(), &request.request.membership)
             }
             MembershipRecord::Final {
                 membership,

@@ -12,7 +12,9 @@ use super::raw_store::{RawCursor, RawStore, RecordReadError};
 use super::report::{AuditFinding, FindingKind, FindingLocation, VerifyError};
 use super::upgrades::computed_from;
 use crate::chain::state::StateKey;
+use crate::chain::vote::SignatureEntry;
 use crate::encoding::codec;
+use crate::encoding::limits::MAX_CERTIFICATE_BYTES;
 use crate::storage::store::schema::{Family, SignedRecord, VoteRecord, meta};
 use crate::storage::store::{Gap, RawRecord, RawRecords, Store, StoreError, schema};
 
@@ -281,6 +283,9 @@ fn check_meta_record(key: &[u8], value: &[u8], network: NetworkId) -> Option<(Fi
         meta::RECOVER => codec::decode::<BlockId>(value, 64).is_ok(),
         meta::GAP => codec::decode::<Gap>(value, 128).is_ok(),
         meta::SIGNED => codec::decode::<SignedRecord>(value, 96).is_ok(),
+        // The voting phase, the locked block and the signatures of its certificate.
+        meta::LOCK => codec::decode::<(u8, BlockId, Vec<SignatureEntry>)>(value, MAX_CERTIFICATE_BYTES)
+            .is_ok_and(|(phase, ..)| phase <= 1),
         _ if key.starts_with(meta::PROMISE) => {
             schema::decode_peer_watermark_key(key).is_ok() && schema::decode_peer_watermark(value).is_ok()
         }

@@ -67,6 +67,9 @@ pub enum Offence {
     Image { height: Height, block: Hash },
 }
 
+/// The signed hash and the signature of each of a misbehaviour's one or two statements.
+pub(crate) type StatementSignatures = ((Hash, Signature), Option<(Hash, Signature)>);
+
 impl Misbehaviour {
     /// Returns the proposer's equivocation, if the two blocks conflict.
     #[must_use]
@@ -163,7 +166,7 @@ impl Misbehaviour {
 
     /// Summarises the conflict, or returns the reason why an honest node could have made the statements.
     fn find_conflict(&self) -> Result<Offence, &'static str> {
-        if let (first, Some(second)) = self.signatures()
+        if let (first, Some(second)) = self.signatures(CommitStatement::digest)
             && first.0 >= second.0
         {
             return Err("the statements are identical or in the wrong order");
@@ -179,11 +182,24 @@ impl Misbehaviour {
         }
     }
 
-    /// The signed hash and the signature of each statement.
-    pub(crate) fn signatures(&self) -> ((Hash, Signature), Option<(Hash, Signature)>) {
+    /// Each way in which the accused node can have signed the statements on the chain of `genesis`. On a BFT chain, two
+    /// commit statements are evidence if both were signed in the same voting phase.
+    pub(crate) fn possible_signatures(&self, genesis: &Header) -> Vec<StatementSignatures> {
+        if genesis.is_bft() && matches!(self.proof, MisbehaviourProof::Stored(..)) {
+            vec![
+                self.signatures(CommitStatement::bft_commit_digest),
+                self.signatures(CommitStatement::bft_prepare_digest),
+            ]
+        } else {
+            vec![self.signatures(CommitStatement::digest)]
+        }
+    }
+
+    /// The signatures, given that commit statements are hashed with `digest`.
+    fn signatures(&self, digest: fn(&CommitStatement) -> Hash) -> StatementSignatures {
         let header = |signed: &SignedHeader| (signed.header.hash(), signed.signature);
         let vote = |(vote, signature): &(VoteStatement, Signature)| (vote.hash(), *signature);
-        let statement = |(statement, signature): &(CommitStatement, Signature)| (statement.digest(), *signature);
+        let statement = |(statement, signature): &(CommitStatement, Signature)| (digest(statement), *signature);
         match &self.proof {
             MisbehaviourProof::Blocks(first, second) => (header(first), Some(header(second))),
             MisbehaviourProof::Votes(first, second) => (vote(first), Some(vote(second))),

@@ -105,6 +105,9 @@ pub enum ReceiptError {
         /// The earliest time that the policy accepts.
         not_before: TimeMs,
     },
+    /// The header at this height has a chain format with other quorums than the genesis.
+    #[error("its block {0} has another chain format than this genesis")]
+    WrongFormat(Height),
 }
 
 impl ReceiptError {

@@ -15,19 +15,29 @@ use super::{
     CertifiedHeader, MembershipAnchor, MembershipBlockProof, ReceiptError, Signer, TrustedCheckpoint, VoterSetProof,
     VoterSetTransition,
 };
-use crate::chain::block::{Block, BlockKind, Items};
+use crate::chain::block::{Block, BlockKind, Header, Items};
 use crate::chain::certificate::{self, Certificate};
 use crate::chain::membership::MembershipRecord;
 use crate::chain::quorum;
-use crate::chain::quorum::QuorumError;
+use crate::chain::quorum::{QuorumError, QuorumRule};
 use crate::chain::recovery::{RECOVERY_TERM_JUMP, RecoverySummary};
 use crate::chain::rules::{BlockValidationError, ChainTip};
 use crate::chain::vote::SignatureEntry;
 use crate::chain::voter_set::{Voter, VoterSet};
 
+/// What determines the quorum rule by which a verifier checks a header's certificate.
+#[derive(Clone, Copy)]
+pub(crate) enum RuleSource {
+    /// The genesis has this rule, and a header whose version has another is invalid.
+    Genesis(QuorumRule),
+    /// Nothing: every header needs a majority under Raft's hash context, whatever its version.
+    AlwaysMajority,
+}
+
 /// The voter set that a verifier currently trusts, and the membership blocks that led to it.
 pub(crate) struct TrustedVoters {
     network: NetworkId,
+    rule_source: RuleSource,
     in_force: BlockId,
     /// The last term that a quorum or the organisations vouched for. A jump of [`RECOVERY_TERM_JUMP`] from it indicates
     /// a forced recovery. An uncertified `Joint` block does not update it, because only its proposer signed that block
@@ -48,6 +58,7 @@ impl TrustedVoters {
     pub(crate) fn from_genesis(genesis: Block) -> Self {
         Self {
             network: genesis.header().network,
+            rule_source: RuleSource::Genesis(QuorumRule::of(genesis.header().version)),
             in_force: genesis.id(),
             term: genesis.header().term,
             voter_set: genesis.electorate(),
@@ -59,9 +70,15 @@ impl TrustedVoters {
     }
 
     /// Starts with the voters of a committed membership block.
-    pub(crate) fn from_voter_set(network: NetworkId, in_force: BlockId, voter_set: VoterSet) -> Self {
+    pub(crate) fn from_voter_set(
+        network: NetworkId,
+        in_force: BlockId,
+        voter_set: VoterSet,
+        rule_source: RuleSource,
+    ) -> Self {
         Self {
             network,
+            rule_source,
             in_force,
             term: in_force.term,
             voter_set,
@@ -157,6 +174,7 @@ impl TrustedVoters {
         let Items::Membership(record) = &block.body().items else {
             return Err(rule_error(BlockValidationError::NoMembership(height)));
         };
+        self.rule_for(block.header())?;
         let before = self.membership_block(proof)?;
         let tip = ChainTip::restore(parent.header, parent.id.hash, proof.frontier.clone(), &before);
         // Check certificates below instead: the rules would accept any header supplied as an ancestor.
@@ -203,9 +221,20 @@ impl TrustedVoters {
     ) -> Result<DecodedHeader, ReceiptError> {
         let decoded = self.verify_anchor(anchor)?;
         let height = decoded.id.height;
-        certificate::verify_with_voter_set(certificate, &decoded.header, &self.voter_set, false)
+        let rule = self.rule_for(&decoded.header)?;
+        certificate::verify_under(rule, certificate, &decoded.header, &self.voter_set, false)
             .map_err(|error| ReceiptError::Certificate { height, fault: error })?;
         Ok(decoded)
+    }
+
+    /// The rule for a certificate of `header`. Fails if the genesis rules out the header's version.
+    fn rule_for(&self, header: &Header) -> Result<QuorumRule, ReceiptError> {
+        let claimed = QuorumRule::of(header.version);
+        match self.rule_source {
+            RuleSource::Genesis(rule) if rule != claimed => Err(ReceiptError::WrongFormat(header.height)),
+            RuleSource::Genesis(_) => Ok(claimed),
+            RuleSource::AlwaysMajority => Ok(QuorumRule::Majority),
+        }
     }
 
     /// Decodes the header and checks that it commits to the trusted membership block.
@@ -277,6 +306,8 @@ impl VoterSetProof {
 /// Checks that a majority of the `trusted` voters signed a certificate made under the `later` voters. Unless their
 /// membership block is `committed`, a majority of its outgoing voters must have signed too. Voters are matched by key,
 /// not by slot, so a voter that has rotated its key does not count. Does not verify the signatures.
+///
+/// A majority suffices on a BFT chain too, because it includes an honest voter.
 pub(crate) fn check_voter_overlap(
     trusted: &VoterSet,
     committed: bool,

@@ -33,7 +33,7 @@ impl Store {
         let mut key_height = Height::ZERO;
         let mut next = self.header_at(self.view()?.height())?.membership;
         loop {
-            if self.is_signed_by_accused(&evidence.lie, key_height)? {
+            if self.is_signed_by_accused(&evidence.lie, genesis.header(), key_height)? {
                 let mut voter_path = VoterPath::starting_at(self, Height::ZERO)?;
                 voter_path.advance_to(key_height)?;
                 if let MisbehaviourProof::Result(result) = &evidence.lie.proof {
@@ -52,11 +52,18 @@ impl Store {
     }
 
     /// Whether the first signature verifies under a key that the accused node has in the membership block at `height`.
-    fn is_signed_by_accused(&self, misbehaviour: &Misbehaviour, height: Height) -> Result<bool, StoreError> {
+    fn is_signed_by_accused(
+        &self,
+        misbehaviour: &Misbehaviour,
+        genesis: &Header,
+        height: Height,
+    ) -> Result<bool, StoreError> {
         let voter_set = self.block(height)?.map(|block| block.electorate()).unwrap_or_default();
-        let ((hash, signature), _) = misbehaviour.signatures();
-        let mut voters = voter_set.in_slot(misbehaviour.by);
-        Ok(voters.any(|voter| signature::verify(&voter.key, &hash, &signature)))
+        let mut possible = misbehaviour.possible_signatures(genesis).into_iter();
+        Ok(possible.any(|((hash, signature), _)| {
+            let mut voters = voter_set.in_slot(misbehaviour.by);
+            voters.any(|voter| signature::verify(&voter.key, &hash, &signature))
+        }))
     }
 
     /// Builds proof that the signed header `accused` commits to a wrong execution result. Returns `None` if the result

@@ -135,8 +135,10 @@ export const boolean: Kind<boolean> = {
   write: (value) => Uint8Array.of(Number(value)),
 };
 export const version1 = only(u8, (version) => version === 1, "a version");
+/** The format of chains that the BFT engine orders (section 31). */
+export const BFT_FORMAT = 3;
 /** The version of a genesis and of all headers of its chain. */
-export const chainFormat = only(u8, (version) => version === 1 || version === 2, "a version");
+export const chainFormat = only(u8, (version) => [1, 2, BFT_FORMAT].includes(version), "a version");
 export const version2 = only(u8, (version) => version === 2, "a version");
 export const blob: Kind<Uint8Array> = {
   read: (source) => source.take(source.length()),

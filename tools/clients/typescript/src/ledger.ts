@@ -8,6 +8,7 @@ import { blake3 } from "@noble/hashes/blake3.js";
 
 import {
   type Of,
+  BFT_FORMAT,
   about,
   blob,
   boolean,
@@ -125,8 +126,16 @@ const encoder = new TextEncoder();
 export const byText = (a: string, b: string): number => compare(encoder.encode(a), encoder.encode(b));
 const byNumber = (a: number, b: number): number => a - b;
 
-/** More than half of the voters have signed `message`, of both sets while a change is under way. */
-function checkMajority(electorate: Electorate, entries: Of<typeof SignatureEntry>[], message: Uint8Array): void {
+/**
+ * More than half of the voters have signed `message`, of both sets while a change is under way. A BFT chain needs two
+ * thirds of each set.
+ */
+function checkMajority(
+  electorate: Electorate,
+  entries: Of<typeof SignatureEntry>[],
+  message: Uint8Array,
+  isBft: boolean,
+): void {
   const places = entries.map(({ slot, outgoing }) => 2 * slot + Number(outgoing));
   expect(entries.length <= 128 && isSorted(places, byNumber), "its signatures are not sorted, each once");
   const keys = (voters: Voter[]) => new Map(voters.map(({ slot, key }) => [slot, toHex(key)]));
@@ -142,6 +151,7 @@ function checkMajority(electorate: Electorate, entries: Of<typeof SignatureEntry
   for (const voters of outgoing.size ? [incoming, outgoing] : [incoming]) {
     const signed = [...voters].filter(([slot, key]) => made.has(`${slot} ${key}`)).length;
     expect(2 * signed > voters.size, "its signatures are no majority");
+    expect(!isBft || 3 * signed >= 2 * voters.size, "fewer than two thirds of the voters have signed");
   }
 }
 
@@ -282,8 +292,10 @@ export function checkCertificate(certificate: Certificate, named: Named, elector
   expect(isOf, "the certificate is of another block");
   expect(certificate.membership === header.membership, "the certificate is not by the membership in force");
   expect(certificate.view === header.term, "the certificate is not of the term of its block");
-  const signed = hash("commit", CommitStatement.write({ network: header.network, ...certificate }));
-  checkMajority(electorate, certificate.signatures, signed);
+  const isBft = header.version === BFT_FORMAT;
+  const context = isBft ? "bft commit" : "commit";
+  const signed = hash(context, CommitStatement.write({ network: header.network, ...certificate }));
+  checkMajority(electorate, certificate.signatures, signed, isBft);
 }
 
 /** What section 7 demands of a membership by itself. */
@@ -332,6 +344,11 @@ export function checkForm(membership: Membership): void {
   const { max_lifetime_ms: lifetime, approvals } = parameters;
   expect(lifetime >= 10_000n && lifetime <= 86_400_000n, "its longest lifetime is out of range");
   expect(approvals >= 1 && approvals <= organisations.length, "its number of approvals is out of range");
+}
+
+/** What section 31 requires of a membership in a chain of this format. */
+export function checkFitsFormat({ parameters }: Membership, version: number): void {
+  expect(version !== BFT_FORMAT || parameters.certificates, "certificates must stay on in a BFT chain");
 }
 
 // Section 5: blocks.
@@ -455,6 +472,7 @@ export function readGenesis(network: string, name: string, data: Uint8Array): Me
     });
     expect(same(hash("header", header), zero.hash) && zero.signature === null, "its header is not that of block 0");
     checkForm(membership);
+    checkFitsFormat(membership, version);
     return zero;
   });
 }

@@ -5,6 +5,7 @@
 
 import {
   type Of,
+  BFT_FORMAT,
   about,
   blob,
   decode,
@@ -42,6 +43,7 @@ import {
   byText,
   chainRoot,
   checkCertificate,
+  checkFitsFormat,
   checkForm,
   climb,
   electorateOf,
@@ -241,6 +243,12 @@ class Voters {
     this.#enter({ named: block, electorate: electorateOf(block.record[1].membership) }, block);
   }
 
+  /** A header must not claim a format with other quorums than the genesis. */
+  #expectFormat({ header }: Named): void {
+    const isSame = (header.version === BFT_FORMAT) === (this.passed[0]?.header.version === BFT_FORMAT);
+    expect(isSame, "a header in it has another chain format than the genesis");
+  }
+
   /** A header that stands on the membership block in force. */
   #stand(footing: Of<typeof Footing>): Named {
     const named = readHeader(footing.header);
@@ -255,6 +263,7 @@ class Voters {
   /** The header that these voters have certified. */
   #check(footing: Of<typeof Footing>, certificate: Certified): Named {
     const named = this.#stand(footing);
+    this.#expectFormat(named);
     checkCertificate(certificate, named, this.electorate);
     return named;
   }
@@ -292,6 +301,7 @@ class Voters {
   /** Goes on to the next membership block, by the rules of section 12. */
   #obey({ before: shown, parent: data, frontier, block: next, certified }: Of<typeof Change>): void {
     const [parent, block] = [readHeader(data), readMembershipBlock(next)];
+    this.#expectFormat(block);
     expect((this.#block === null) === (shown !== null), "the membership before is missing or too much");
     const before = this.#block ?? readMembershipBlock(shown!);
     expect(same(before.hash, this.#inForce.hash), "it shows another membership before");
@@ -409,6 +419,7 @@ function checkJoint(block: MembershipBlock, inForce: MembershipBlock): void {
   checkRequest(request, changeHash(request), approvals, block, inForce);
   expect(asked.outgoing.length === 0, "it asks for outgoing nodes");
   checkForm(asked);
+  checkFitsFormat(asked, block.header.version);
   const former = now.nodes.filter((node) => node.role === "voter");
   const both = { ...now, nodes: asked.nodes, outgoing: former, next_slot: asked.next_slot };
   expect(equal(membership, both), "its membership is not the one in force with the nodes asked for");

@@ -44,7 +44,7 @@ fn assert_first(report: &VerifyReport, kind: &str, text: &str) {
 #[test]
 fn random_sound_chains_have_no_findings() {
     for seed in seeds(4, 60) {
-        let (mut chain, mut traffic) = random_chain(1 + (seed % 2) as u8, seed, 12);
+        let (mut chain, mut traffic) = random_chain(1 + (seed % 3) as u8, seed, 12);
         chain.change_membership(|membership| grant(membership, "default", &[Grant::Everyone]));
         // Some of these certificates are for blocks of an earlier segment and an earlier membership.
         chain.certificate_lag = Some(1 + (seed % 7) as usize);
