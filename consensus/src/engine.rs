@@ -11,12 +11,13 @@ use std::fmt;
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 use serde::{Deserialize, Serialize};
 
+use crate::bft_message::Complaint;
 use crate::block::{Block, Configuration};
 #[doc(hidden)]
 pub use crate::compat::in_engine::*;
-use crate::input::{Entropy, Input, PaxosInput, Tick};
+use crate::input::{BftInput, Entropy, Input, PaxosInput, Tick};
 use crate::message::{ExecutionReport, Watermark};
-use crate::output::{Output, PaxosOutput, VoteRecord};
+use crate::output::{BftOutput, Output, PaxosOutput, VoteRecord};
 
 /// A consensus engine that orders blocks without performing any I/O.
 pub trait Engine {
@@ -66,9 +67,53 @@ pub trait Engine {
     fn take_paxos_outputs(&mut self) -> Vec<PaxosOutput<Self::Block>> {
         Vec::new()
     }
+
+    /// Like [`Self::step`], for an input of the BFT engine. An engine of another kind ignores it.
+    fn receive_bft(&mut self, _now: Tick, _input: BftInput<Self::Block>, _out: &mut Vec<Output<Self::Block>>) {}
+
+    /// Removes and returns the further outputs of the BFT engine. The host must call this after every step.
+    fn take_bft_outputs(&mut self) -> Vec<BftOutput<Self::Block>> {
+        Vec::new()
+    }
+
+    /// The block for which the BFT engine awaits [`BftInput::Checked`].
+    fn unchecked_block(&self) -> Option<UncheckedBlock<'_, Self::Block>> {
+        None
+    }
+
+    /// The counters of the BFT engine.
+    fn bft_status(&self) -> Option<&BftStatus> {
+        None
+    }
 }
 
-/// The protocol by which a node elects a leader. Nodes of both kinds work together in one network.
+/// A valid block whose results, time and protocol level the host must check before the BFT engine appends it.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct UncheckedBlock<'a, B> {
+    /// The block to check.
+    pub block: &'a B,
+    /// Its parent, unless that is in the log.
+    pub parent: Option<&'a B>,
+    /// Whether `f + 1` voters report having appended it. Then an honest one has checked its results, so the host need not
+    /// wait for its own execution.
+    pub is_vouched_for: bool,
+}
+
+/// What the BFT engine has counted since it started.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BftStatus {
+    /// How often the timeouts for stalls and rotation are doubled at present: `k` in `docs/bft.md`.
+    pub backoff: u32,
+    /// The terms that have ended, by the reason and the node that asked first.
+    pub ended_terms: BTreeMap<(Complaint, Slot), u64>,
+    /// For each voter, the blocks that this node has committed as leader while that voter's signatures lagged by more
+    /// than eight blocks.
+    pub missing_signatures: BTreeMap<Slot, u64>,
+}
+
+/// The protocol by which a node elects a leader. Raft and Paxos nodes work together in one network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -78,6 +123,8 @@ pub enum EngineKind {
     Raft,
     /// [`crate::paxos::Paxos`]
     Paxos,
+    /// [`crate::bft::Bft`], which a network chooses at its genesis.
+    Bft,
 }
 
 impl EngineKind {
@@ -87,6 +134,7 @@ impl EngineKind {
         match self {
             Self::Raft => "raft",
             Self::Paxos => "paxos",
+            Self::Bft => "bft",
         }
     }
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{BlockId, Height, Slot};
 
+use crate::bft_message::BftMessage;
 use crate::message::{ExecutionReport, Message};
 use crate::paxos_message::PaxosMessage;
 
@@ -167,4 +168,31 @@ pub struct PaxosInput<B> {
     pub session: SessionId,
     /// The message. The host must already have verified its blocks, as it does those of an `Append`.
     pub message: PaxosMessage<B>,
+}
+
+/// An event for [`crate::engine::Engine::receive_bft`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum BftInput<B> {
+    /// A message from a peer.
+    Receive {
+        /// The sender, as authenticated by the connection's key.
+        from: Slot,
+        /// The session on which the message arrived.
+        session: SessionId,
+        /// The verified message.
+        message: BftMessage<B>,
+    },
+    /// The verdict on [`crate::engine::Engine::unchecked_block`]. The host gives none while the block may still pass.
+    Checked {
+        /// The block that was checked.
+        block: BlockId,
+        /// Whether it has passed. If not, its proposer is dishonest.
+        has_passed: bool,
+    },
+    /// The oldest work that this node expects the leader to commit has changed.
+    Waiting {
+        /// Since when it has waited, or `None` if there is none.
+        since: Option<Tick>,
+    },
 }

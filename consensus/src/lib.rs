@@ -1,4 +1,4 @@
-//! Quipu's Raft and Paxos implementations, and their deterministic simulator.
+//! Quipu's Raft, Paxos and BFT implementations, and their deterministic simulator.
 //!
 //! Each implementation, called an *engine*, is a state machine without I/O. The code that drives it, called the *host*,
 //! passes it events ([`input::Input`]) and carries out the actions that it returns ([`output::Output`]). The engine
@@ -7,8 +7,9 @@
 //!
 //! The Raft log *is* the blockchain. An entry is a block, its index is the block height, and the consistency check also
 //! compares the hash of the previous block. `docs/consensus.md` describes the other differences from the Raft paper,
-//! and defines the codes such as `I20` or `D-10` that appear in comments and simulator failures. The two engines differ
-//! only in how a leader is chosen: see [`paxos`] and `docs/paxos.md`.
+//! and defines the codes such as `I20` or `D-10` that appear in comments and simulator failures. Raft and Paxos differ
+//! only in how a leader is chosen: see [`paxos`] and `docs/paxos.md`. The rest of this page describes those two. The
+//! engine in [`bft`] also tolerates dishonest nodes: see `docs/bft.md`.
 //!
 //! # Example
 //!
@@ -69,7 +70,7 @@
 //! 7. **Sign** the block in [`output::Output::Sign`] once its write is durable, and send the signature to the leader.
 //!    The leader's host requests signatures ([`input::Input::Certify`]), collects them and reports when it has a
 //!    quorum.
-//! 8. **Carry Paxos messages**, unless the engine is Raft. Send those from [`engine::Engine::take_paxos_outputs`] after
+//! 8. **Carry Paxos messages**, if the engine is Paxos. Send those from [`engine::Engine::take_paxos_outputs`] after
 //!    every step, held like the others, and deliver them with [`engine::Engine::receive_paxos`].
 //!
 //! Before it passes a peer's message to the engine, the host must verify every signature in it and check the blocks'
@@ -145,7 +146,7 @@
 //! node restored from an old copy of its disk therefore votes if every peer that remembers its later watermark is down,
 //! and committed blocks can then be lost (`d10_an_old_copy_votes_while_the_only_witness_is_down`).
 //!
-//! Ordering tolerates crashes, not Byzantine nodes. The engine reports equivocation ([`output::ConflictEvidence`]) and
+//! Raft and Paxos tolerate crashes, not Byzantine nodes. Each reports equivocation ([`output::ConflictEvidence`]) and
 //! keeps a single peer from exhausting the term numbers, but a malicious node can still do the following:
 //!
 //! - Force an election with every message, for as long as it keeps sending.
@@ -173,6 +174,8 @@
 #![warn(clippy::disallowed_methods, clippy::disallowed_types)]
 #![warn(clippy::as_conversions)]
 
+pub mod bft;
+pub mod bft_message;
 pub mod block;
 mod compat;
 pub mod engine;

@@ -7,6 +7,7 @@
 
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 
+use crate::bft_message::{BftMessage, Complaint, QuorumCertificate};
 #[doc(hidden)]
 pub use crate::compat::in_output::*;
 use crate::input::{FetchId, PersistSeq, ReadTicket, SessionId};
@@ -167,6 +168,40 @@ pub struct PaxosOutput<B> {
     pub message: PaxosMessage<B>,
     /// The write that must be durable first, if any.
     pub after: Option<PersistSeq>,
+}
+
+/// An action that only the BFT engine asks for.
+#[derive(Clone, Debug)]
+pub enum BftOutput<B> {
+    /// Send a message at once. Drop it if the session has ended.
+    Send {
+        /// The receiving peer.
+        to: Slot,
+        /// The session to send on.
+        session: SessionId,
+        /// The stream to send on.
+        class: StreamClass,
+        /// The message to send.
+        message: BftMessage<B>,
+    },
+    /// Replace the stored lock, atomically with an [`Output::Persist`] of the same step.
+    Lock {
+        /// The write that must contain the lock.
+        seq: PersistSeq,
+        /// The locked block and its certificate.
+        lock: QuorumCertificate,
+    },
+    /// Store the newest commit certificate after the step's write. It needs no fsync.
+    Certified(QuorumCertificate),
+    /// Log that a term has ended.
+    TermEnded {
+        /// The term that has ended.
+        term: Term,
+        /// The reason that `by` gave.
+        complaint: Complaint,
+        /// The node that asked first.
+        by: Slot,
+    },
 }
 
 /// The role that a node has just entered.

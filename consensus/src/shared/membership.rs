@@ -128,6 +128,21 @@ impl MembershipTracker {
         peers.dedup();
         peers
     }
+
+    /// Whether `next` is a valid next configuration for the given kind of change.
+    pub(crate) fn is_valid_change(&self, change: AllowedChange, next: &Configuration) -> bool {
+        let current = self.configuration();
+        match change {
+            AllowedChange::None => false,
+            AllowedChange::Joint => {
+                let disjoint = next.voters.is_disjoint(&next.learners);
+                disjoint && !next.voters.is_empty() && next.outgoing == current.voters
+            }
+            AllowedChange::Final => {
+                !next.is_joint() && next.voters == current.voters && next.learners == current.learners
+            }
+        }
+    }
 }
 
 impl<B: Block, R: Rules> SharedCore<B, R> {
@@ -142,21 +157,6 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
             AllowedChange::Joint
         } else {
             AllowedChange::None
-        }
-    }
-
-    /// Whether `next` is a valid next configuration for the given kind of change.
-    pub(super) fn is_valid_change(&self, change: AllowedChange, next: &Configuration) -> bool {
-        let current = self.membership.configuration();
-        match change {
-            AllowedChange::None => false,
-            AllowedChange::Joint => {
-                let disjoint = next.voters.is_disjoint(&next.learners);
-                disjoint && !next.voters.is_empty() && next.outgoing == current.voters
-            }
-            AllowedChange::Final => {
-                !next.is_joint() && next.voters == current.voters && next.learners == current.learners
-            }
         }
     }
 }

@@ -1,5 +1,6 @@
 //! What the Raft and Paxos engines share: the log, replication, commit, signed votes, membership changes, certificates,
-//! reads and recovery. An engine adds only how a node decides to campaign, and with which log.
+//! reads and recovery. An engine adds only how a node decides to campaign, and with which log. The BFT engine
+//! uses only the log, the trackers of writes and of the membership, and block repair.
 //!
 //! An engine calls [`SharedCore::begin_step`], then the handlers, then [`SharedCore::finish_step`]. A handler updates
 //! the in-memory state and stages whatever must be durable. `finish_step` combines the staged operations into one
@@ -31,6 +32,9 @@ mod vote;
 
 pub(crate) use election::ElectionEvent;
 pub(crate) use follower::StoredBlocks;
-pub(crate) use log::is_chain;
+pub(crate) use log::{MemoryLog, is_chain};
+pub(crate) use membership::MembershipTracker;
+pub(crate) use persistence::WriteTracker;
+pub(crate) use repair::{BlockRepair, RepairParts, RepairState};
 pub use safety::{RaftRules, Rules};
 pub(crate) use state::{SharedCore, TimerReset};

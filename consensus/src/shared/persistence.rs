@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quipu_crypto::id::{BlockId, Height, Slot};
 
-use super::safety::Rules;
 use crate::input::{PersistSeq, Tick};
 use crate::message::Watermark;
 use crate::output::{Halt, LogOperation, Output};
@@ -58,7 +57,12 @@ impl<B> WriteTracker<B> {
         self.durable
     }
 
-    fn next_seq(&self) -> PersistSeq {
+    pub(crate) const fn has_staged(&self) -> bool {
+        !self.staged.is_empty()
+    }
+
+    /// The number of the write that will contain what is staged.
+    pub(crate) fn next_seq(&self) -> PersistSeq {
         PersistSeq(self.requested.0.saturating_add(1))
     }
 
@@ -122,7 +126,7 @@ impl<B> WriteTracker<B> {
     /// includes `watermark`, this node's own.
     pub(crate) fn take_write(
         &mut self,
-        rules: &impl Rules,
+        syncs_peer_watermarks: bool,
         now: Tick,
         max_delay_ms: u64,
         watermark: Option<Watermark>,
@@ -133,7 +137,7 @@ impl<B> WriteTracker<B> {
         if self.staged.is_empty() && !overdue {
             return None;
         }
-        let sync = !self.staged.is_empty() || (rules.syncs_promises() && !self.peer_watermarks.is_empty());
+        let sync = !self.staged.is_empty() || (syncs_peer_watermarks && !self.peer_watermarks.is_empty());
         let mut operations = std::mem::take(&mut self.staged);
         operations.extend(watermark.filter(|_| sync).map(LogOperation::Watermark));
         operations.extend(self.commit_hint.take().map(LogOperation::CommitHint));

@@ -9,8 +9,10 @@
 use std::collections::BTreeMap;
 
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{Height, Slot};
+use quipu_crypto::id::{BlockId, Height, Slot};
 
+use super::log::MemoryLog;
+use super::persistence::WriteTracker;
 use super::safety::Rules;
 use super::state::SharedCore;
 use crate::block::Block;
@@ -46,111 +48,156 @@ impl RepairState {
     }
 }
 
-impl<B: Block, R: Rules> SharedCore<B, R> {
+/// The state of an engine that repair uses.
+pub(crate) struct RepairParts<'a, B> {
+    pub(crate) repairs: &'a mut RepairState,
+    pub(crate) log: &'a MemoryLog<B>,
+    pub(crate) writes: &'a mut WriteTracker<B>,
+    pub(crate) now: Tick,
+    /// How long a peer has to respond, in milliseconds.
+    pub(crate) timeout_ms: u64,
+}
+
+/// Block repair, for an engine that supplies the first four methods.
+pub(crate) trait BlockRepair<B: Block> {
+    fn repair_parts(&mut self) -> RepairParts<'_, B>;
+
+    /// The connected peers, in slot order.
+    fn repair_sources(&self) -> Vec<Slot>;
+
+    fn send_repair_message(&mut self, to: Slot, class: StreamClass, message: Message<B>);
+
+    /// Asks the host for stored blocks.
+    fn load(&mut self, first: Height, last: Height) -> FetchId;
+
+    /// Whether `copy` is the block that was requested.
+    fn is_wanted(&self, copy: BlockId, height: Height, hash: Hash) -> bool {
+        (copy.height, copy.hash) == (height, hash)
+    }
+
     /// Rewrites a corrupt block from memory if possible, and otherwise requests it from peers.
-    pub(super) fn on_corrupt_block(&mut self, height: Height, hash: Hash) {
-        if height > self.log.tip().height || self.log.id(height).is_some_and(|id| id.hash != hash) {
+    fn on_corrupt_block(&mut self, height: Height, hash: Hash) {
+        let parts = self.repair_parts();
+        if height > parts.log.tip().height || parts.log.id(height).is_some_and(|id| id.hash != hash) {
             return;
         }
-        if let Some(block) = self.log.block(height).cloned() {
-            self.writes.stage(LogOperation::Restore(block));
+        if let Some(block) = parts.log.block(height).cloned() {
+            parts.writes.stage(LogOperation::Restore(block));
             return;
         }
-        if self.repairs.pending.len() < MAX_PENDING_REPAIRS {
-            let (last_peer, due) = (None, self.now);
-            self.repairs
-                .pending
-                .entry(height)
-                .or_insert(PendingRepair { hash, last_peer, due });
+        let pending = &mut parts.repairs.pending;
+        if pending.len() < MAX_PENDING_REPAIRS {
+            let (last_peer, due) = (None, parts.now);
+            pending.entry(height).or_insert(PendingRepair { hash, last_peer, due });
             self.request_repairs();
         }
     }
 
     /// Requests each corrupt block from the next connected peer, once its previous request has timed out.
-    pub(super) fn request_repairs(&mut self) {
-        if self.repairs.pending.is_empty() {
+    fn request_repairs(&mut self) {
+        if self.repair_parts().repairs.pending.is_empty() {
             return;
         }
-        let peers = self.membership.peers(self.slot);
+        let (peers, parts) = (self.repair_sources(), self.repair_parts());
         let mut requests = Vec::new();
-        for (height, repair) in &mut self.repairs.pending {
-            let connected = || peers.iter().copied().filter(|peer| self.sessions.contains_key(peer));
-            let after = connected().find(|peer| Some(*peer) > repair.last_peer);
-            let Some(next) = after.or_else(|| connected().next()).filter(|_| repair.due <= self.now) else {
+        for (height, repair) in &mut parts.repairs.pending {
+            let after = peers.iter().find(|peer| Some(**peer) > repair.last_peer);
+            let Some(next) = after.or(peers.first()).copied().filter(|_| repair.due <= parts.now) else {
                 continue;
             };
             repair.last_peer = Some(next);
-            repair.due = self.now.plus(self.settings.election_min_ms);
+            repair.due = parts.now.plus(parts.timeout_ms);
             let (height, hash) = (*height, repair.hash);
             requests.push((next, RepairRequest { height, hash }));
         }
         for (peer, request) in requests {
-            self.send(peer, StreamClass::Control, Message::Want(request));
+            self.send_repair_message(peer, StreamClass::Control, Message::Want(request));
         }
     }
 
     /// Serves a peer's repair request from memory, or loads the block from the store.
-    pub(super) fn on_repair_request(&mut self, from: Slot, request: RepairRequest) {
-        let cached = self
-            .log
+    fn on_repair_request(&mut self, from: Slot, request: RepairRequest) {
+        let RepairParts { repairs, log, .. } = self.repair_parts();
+        let cached = log
             .block(request.height)
             .filter(|block| block.id().hash == request.hash);
         if let Some(block) = cached.cloned() {
             return self.send_repair_response(from, request, Some(block));
         }
-        if request.height > self.log.tip().height {
+        if request.height > log.tip().height {
             return self.send_repair_response(from, request, None);
         }
-        if self.repairs.peer_requests.contains_key(&from) {
+        if repairs.peer_requests.contains_key(&from) {
             return; // The peer retries after its timeout.
         }
-        let fetch = self.next_fetch();
-        self.repairs.peer_requests.insert(from, (fetch, request));
-        self.effects.push(Output::Fetch {
-            fetch,
-            first: request.height,
-            last: request.height,
-            max_bytes: self.settings.append_bytes,
-        });
+        let fetch = self.load(request.height, request.height);
+        self.repair_parts().repairs.peer_requests.insert(from, (fetch, request));
     }
 
     /// Responds to the repair request that `fetch` was for. Returns `false` if it was not for a repair.
-    pub(super) fn try_serve_repair(&mut self, fetch: FetchId, blocks: &[B]) -> bool {
-        let pending = self
-            .repairs
-            .peer_requests
-            .iter()
-            .find(|(_, (pending, _))| *pending == fetch);
-        let Some((peer, request)) = pending.map(|(peer, (_, request))| (*peer, *request)) else {
+    fn try_serve_repair(&mut self, fetch: FetchId, blocks: &[B]) -> bool {
+        let requests = &mut self.repair_parts().repairs.peer_requests;
+        let Some((peer, (_, request))) = requests.extract_if(.., |_, (pending, _)| *pending == fetch).next() else {
             return false;
         };
-        self.repairs.peer_requests.remove(&peer);
         let block = blocks.first().filter(|block| block.id().hash == request.hash).cloned();
         self.send_repair_response(peer, request, block);
         true
     }
 
     fn send_repair_response(&mut self, to: Slot, RepairRequest { height, hash }: RepairRequest, block: Option<B>) {
-        self.send(
-            to,
-            StreamClass::Bulk,
-            Message::Found(RepairResponse { height, hash, block }),
-        );
+        let response = RepairResponse { height, hash, block };
+        self.send_repair_message(to, StreamClass::Bulk, Message::Found(response));
     }
 
     /// Rewrites the corrupt block if the response has a matching copy. Otherwise the next peer is asked after the
     /// timeout.
-    pub(super) fn on_repair_response(&mut self, response: RepairResponse<B>) {
-        let Some(repair) = self.repairs.pending.get(&response.height) else {
+    fn on_repair_response(&mut self, response: RepairResponse<B>) {
+        let Some(repair) = self.repair_parts().repairs.pending.get(&response.height) else {
             return;
         };
         let (height, hash) = (response.height, repair.hash);
-        let block = response
-            .block
-            .filter(|block| self.rules.is_wanted(block.id(), height, hash));
-        if let Some(block) = block {
-            self.repairs.pending.remove(&height);
-            self.writes.stage(LogOperation::Restore(block));
+        if let Some(block) = response.block.filter(|block| self.is_wanted(block.id(), height, hash)) {
+            let parts = self.repair_parts();
+            parts.repairs.pending.remove(&height);
+            parts.writes.stage(LogOperation::Restore(block));
         }
+    }
+}
+
+impl<B: Block, R: Rules> BlockRepair<B> for SharedCore<B, R> {
+    fn repair_parts(&mut self) -> RepairParts<'_, B> {
+        RepairParts {
+            repairs: &mut self.repairs,
+            log: &self.log,
+            writes: &mut self.writes,
+            now: self.now,
+            timeout_ms: self.settings.election_min_ms,
+        }
+    }
+
+    fn repair_sources(&self) -> Vec<Slot> {
+        let mut peers = self.membership.peers(self.slot);
+        peers.retain(|peer| self.sessions.contains_key(peer));
+        peers
+    }
+
+    fn send_repair_message(&mut self, to: Slot, class: StreamClass, message: Message<B>) {
+        self.send(to, class, message);
+    }
+
+    fn load(&mut self, first: Height, last: Height) -> FetchId {
+        let (fetch, max_bytes) = (self.next_fetch(), self.settings.append_bytes);
+        self.effects.push(Output::Fetch {
+            fetch,
+            first,
+            last,
+            max_bytes,
+        });
+        fetch
+    }
+
+    fn is_wanted(&self, copy: BlockId, height: Height, hash: Hash) -> bool {
+        self.rules.is_wanted(copy, height, hash)
     }
 }

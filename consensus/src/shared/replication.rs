@@ -17,6 +17,7 @@ use super::log;
 use super::progress::{PeerProgress, ReplicationMode};
 use super::read_index::PendingReads;
 use super::removal::RemovalState;
+use super::repair::BlockRepair as _;
 use super::safety::Rules;
 use super::signing::SignatureRequest;
 use super::stall_detector::StallDetector;
@@ -84,7 +85,7 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let next = block.configuration();
         if next
             .as_ref()
-            .is_some_and(|next| !self.is_valid_change(proposal.change, next))
+            .is_some_and(|next| !self.membership.is_valid_change(proposal.change, next))
         {
             return self.halt(Halt::Invariant(
                 "a proposed membership block must be allowed at its position",

@@ -8,6 +8,7 @@ use quipu_crypto::id::Slot;
 
 use super::election::ElectionEvent;
 use super::progress::PeerProgress;
+use super::repair::BlockRepair as _;
 use super::safety::Rules;
 use super::startup::StartupPhase;
 use super::state::{RoleState, SharedCore};
@@ -43,10 +44,12 @@ impl<B: Block, R: Rules> SharedCore<B, R> {
         let reset = std::mem::take(&mut self.timer_reset);
         self.reset_election_timer(reset, entropy);
         let watermark = self.watermark();
-        out.extend(
-            self.writes
-                .take_write(&self.rules, self.now, self.settings.election_max_ms, watermark),
-        );
+        out.extend(self.writes.take_write(
+            self.rules.syncs_promises(),
+            self.now,
+            self.settings.election_max_ms,
+            watermark,
+        ));
         out.append(&mut self.effects);
     }
 

@@ -148,7 +148,10 @@ impl<R: BallotRules + Clone> SimProcess for AnyEngineHost<R> {
         let (settings, rules) = (setup.host.settings, setup.host.rules.clone());
         Self(Host::start(&setup.host, slot, disk, |restored| {
             match setup.engines.pick(entropy) {
-                EngineKind::Raft => AnyEngine::Raft(Box::new(Raft::new(settings, restored, rules, now, entropy))),
+                // BFT needs a host that signs, and has its own in the tests.
+                EngineKind::Raft | EngineKind::Bft => {
+                    AnyEngine::Raft(Box::new(Raft::new(settings, restored, rules, now, entropy)))
+                }
                 EngineKind::Paxos => AnyEngine::Paxos(Box::new(Paxos::new(settings, restored, rules, now, entropy))),
             }
         }))

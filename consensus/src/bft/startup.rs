@@ -1,0 +1,147 @@
+//! Restoring an engine from its durable state, and recovering from lost writes.
+//!
+//! A node asks no peer what it has signed, because peers may lie. It notices a loss by its watermark file alone.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quipu_crypto::id::{BlockId, Slot};
+
+use super::chain::uncertified;
+use super::{Bft, BftBlock, BftRules, Signer, rank};
+use crate::bft_message::QuorumCertificate;
+use crate::engine::{BftStatus, EngineSettings, RestoredState, Role};
+use crate::input::{PersistSeq, Tick};
+use crate::message::ExecutionReport;
+use crate::output::{LogOperation, Output};
+use crate::shared::{MembershipTracker, MemoryLog, RepairState, WriteTracker};
+
+/// The persistent state from which a BFT engine starts.
+#[derive(Clone, Debug)]
+pub struct RestoredBft<B> {
+    /// What every engine stores. Its `base` must be committed.
+    pub state: RestoredState<B>,
+    /// The stored lock ([`crate::output::BftOutput::Lock`]).
+    pub lock: Option<QuorumCertificate>,
+    /// The newest stored commit certificate for a block of the log.
+    pub certificate: Option<QuorumCertificate>,
+    /// [`BftBlock::leader`] of the last block of the log.
+    pub leader: Option<Slot>,
+}
+
+impl<B: BftBlock, R: BftRules> Bft<B, R> {
+    /// Creates an engine from the state that the host loaded from disk.
+    pub fn new(
+        settings: EngineSettings,
+        restored: RestoredBft<B>,
+        rules: R,
+        signer: Box<dyn Signer<B> + Send>,
+        now: Tick,
+    ) -> Self {
+        let state = restored.state;
+        let watermark = state.watermark.unwrap_or_default();
+        let mut log = MemoryLog::new(state.base, &state.terms);
+        let mut membership = MembershipTracker::new(state.configuration, state.retired);
+        let carried = state.blocks.iter().filter_map(B::certificate);
+        let newest = carried
+            .chain(restored.certificate)
+            .max_by_key(|newest| newest.block.height);
+        for block in state.blocks {
+            membership.on_append(&block);
+            log.append(block);
+        }
+        let tip = log.tip();
+        let term = state.vote.term.max(watermark.vote).max(tip.term);
+        let mut engine = Self {
+            settings,
+            rules,
+            signer,
+            slot: state.slot,
+            incarnation: state.incarnation,
+            now,
+            vote: state.vote,
+            signed: state
+                .signed
+                .map(|(term, block)| BlockId { term, ..block })
+                .unwrap_or_default(),
+            lock: uncertified(state.base),
+            lost_in: None,
+            first_term: term,
+            log,
+            membership,
+            commit: state.base,
+            certified: uncertified(BlockId::default()),
+            leader: None,
+            executed: ExecutionReport::default(),
+            may_campaign: true,
+            may_append: true,
+            writes: WriteTracker::new(tip),
+            synced_writes: state.starts.max(watermark.start),
+            last_synced_write: PersistSeq(0),
+            is_lock_staged: false,
+            lock_writes: VecDeque::new(),
+            durable_lock: state.base.height,
+            fetches: 0,
+            peers: BTreeMap::new(),
+            timers: Default::default(),
+            pending: Default::default(),
+            signatures: Default::default(),
+            leadership: None,
+            patience: Default::default(),
+            reads: Default::default(),
+            repairs: RepairState::default(),
+            reported: (Role::Follower, term, None),
+            counters: BftStatus::default(),
+            effects: Vec::new(),
+            outputs: Vec::new(),
+            halt: None,
+        };
+        engine.enter_term(term);
+        engine.leader = restored.leader.filter(|_| tip.term == term);
+        let is_lock_lost = !engine.restore_lock(restored.lock, newest);
+        if engine.signed.term == term && engine.signed.height > state.base.height && !engine.has(engine.signed) {
+            engine.stop_signing();
+        }
+        // By removing the watermark file, the operator accepts a loss.
+        let is_rolled_back = watermark.start > state.starts || watermark.vote > state.vote.term;
+        if state.watermark.is_some() && (is_rolled_back || is_lock_lost || state.recovering.is_some()) {
+            engine.lost_in = Some(term);
+        }
+        engine.store_recovery();
+        engine.reported = engine.standing();
+        engine
+    }
+
+    /// Locks the higher of the two certificates. Returns `false` if the log lacks a stored lock that is higher still.
+    fn restore_lock(&mut self, stored: Option<QuorumCertificate>, newest: Option<QuorumCertificate>) -> bool {
+        let stored_rank = stored.as_ref().map(|lock| rank(lock.block));
+        if let Some(lock) = stored.filter(|lock| self.has(lock.block)) {
+            self.lock = lock;
+        }
+        if let Some(newest) = newest {
+            self.take_certificate(&newest, &mut Vec::new());
+            self.certified = newest;
+        }
+        self.take_certificate(&self.lock.clone(), &mut Vec::new());
+        self.is_lock_staged = true;
+        // The host reads the commit point at once, so the first step must not report an earlier one.
+        self.effects
+            .retain(|effect| matches!(effect, Output::Commit { upto } if *upto == self.commit));
+        stored_rank <= Some(rank(self.lock.block))
+    }
+
+    /// Ends the recovery once the commit point extends every block that a forgotten signature can have committed.
+    pub(super) fn try_finish_recovery(&mut self) {
+        if self
+            .lost_in
+            .take_if(|term| self.rules.has_recovered(self.commit.term, *term))
+            .is_some()
+        {
+            self.store_recovery();
+        }
+    }
+
+    fn store_recovery(&mut self) {
+        let target = self.lost_in.map(|term| BlockId { term, ..self.commit });
+        self.writes.stage(LogOperation::Recover(target));
+    }
+}

@@ -1,0 +1,233 @@
+//! When a node wants the next term (T1 to T5), and when it enters one.
+//!
+//! A node wants a term if `f + 1` voters do, and enters it if a quorum does (Bravo, Chockler and Gotsman,
+//! <https://doi.org/10.4230/LIPIcs.DISC.2020.23>). So terms do not drift apart in an outage, and liars cannot skip any.
+
+use std::collections::BTreeSet;
+
+use quipu_crypto::id::{Slot, Term};
+
+use super::safety::tolerated;
+use super::{Bft, BftBlock, BftRules};
+use crate::bft_message::Complaint;
+use crate::input::Tick;
+use crate::output::{BftOutput, LogOperation, VoteRecord};
+
+/// The timeouts of T4 and T5 double at most this often.
+const MAX_BACKOFF: u32 = 4;
+/// They halve after this time without a doubling, in milliseconds.
+const BACKOFF_DECAY_MS: u64 = 600_000;
+
+/// The timers of the current term.
+#[derive(Default)]
+pub(super) struct TermTimers {
+    /// A clock that runs only while this node hears a quorum. A node that was cut off or has just started therefore does
+    /// not blame the leader. The next four fields are readings of it.
+    online: Tick,
+    entered_at: Tick,
+    /// When the leader or candidate was last heard.
+    heard_at: Tick,
+    /// When the commit point last moved, or had no reason to.
+    progress_at: Tick,
+    backoff_changed_at: Tick,
+    /// The leaders under which blocks have stalled since then.
+    stalled_under: BTreeSet<Slot>,
+    /// Since when the host's oldest work has waited to commit, on the host's clock.
+    pub(super) waiting_since: Option<Tick>,
+    wanted: Term,
+    pub(super) complaint: Option<Complaint>,
+    /// The first node known to want a later term, and its reason.
+    first_complaint: Option<(Slot, Complaint)>,
+}
+
+impl TermTimers {
+    pub(super) const fn on_progress(&mut self) {
+        self.progress_at = self.online;
+    }
+
+    pub(super) const fn on_leader_heard(&mut self) {
+        self.heard_at = self.online;
+    }
+}
+
+impl<B: BftBlock, R: BftRules> Bft<B, R> {
+    pub(super) fn wanted_term(&self) -> Term {
+        self.timers.wanted.max(self.vote.term)
+    }
+
+    /// This many thirds of the stall timeout, with the backoff. A third is one second by default.
+    pub(super) const fn timeout_ms(&self, thirds: u64) -> u64 {
+        (self.settings.stall_ms.saturating_mul(thirds) / 3).saturating_mul(1 << self.counters.backoff)
+    }
+
+    /// Moves the clocks to `now`.
+    pub(super) fn advance_clocks(&mut self, now: Tick) {
+        let elapsed_ms = now.since(self.now);
+        self.now = now.max(self.now);
+        let voters = &self.members_at(self.commit).voters;
+        let heard = voters
+            .iter()
+            .filter(|voter| **voter == self.slot || self.is_active(**voter));
+        if elapsed_ms > 0 && heard.count() >= self.rules.quorum_size(voters.len()) {
+            self.timers.online = self.timers.online.plus(elapsed_ms);
+        }
+        if self.timers.online.since(self.timers.backoff_changed_at) >= BACKOFF_DECAY_MS {
+            self.set_backoff(self.counters.backoff.saturating_sub(1));
+        }
+    }
+
+    /// Wants the next term. That binds nothing: the node goes on signing until it enters one.
+    pub(super) fn complain(&mut self, complaint: Complaint) {
+        self.want(self.vote.term.next(), complaint);
+    }
+
+    fn want(&mut self, term: Term, complaint: Complaint) {
+        if term > self.wanted_term() {
+            self.timers.wanted = term;
+            self.timers.complaint.get_or_insert(complaint);
+            self.timers.first_complaint.get_or_insert((self.slot, complaint));
+            self.announce();
+        }
+    }
+
+    /// Runs the timers, and follows the terms that the voters want.
+    pub(super) fn review_term(&mut self) {
+        let (term, members) = (self.vote.term, self.members_at(self.commit));
+        let voters = members.voters.len();
+        let request = self
+            .statuses()
+            .find(|(peer, status)| status.wanted > term && members.contains(*peer));
+        let request = request.map(|(peer, status)| (peer, status.complaint.unwrap_or(Complaint::Rotation)));
+        self.timers.first_complaint = self.timers.first_complaint.or(request);
+        if let Some(complaint) = self.immediate_complaint().or_else(|| self.timeout(request.is_some())) {
+            self.complain(complaint);
+        }
+        if request.is_some() || self.wanted_term() > term {
+            self.want(self.wanted_by(tolerated(voters).saturating_add(1)), Complaint::Rotation);
+            self.enter_term(self.wanted_by(self.rules.requests_to_enter(voters)));
+        }
+    }
+
+    /// The latest term that `count` voters want to reach.
+    fn wanted_by(&self, count: usize) -> Term {
+        let voters = &self.members_at(self.commit).voters;
+        let all = self.statuses().map(|(peer, status)| (peer, status.wanted));
+        let all = all
+            .chain([(self.slot, self.wanted_term())])
+            .filter(|(slot, _)| voters.contains(slot));
+        let mut wanted: Vec<Term> = all.map(|(_, wanted)| wanted).collect();
+        wanted.sort_unstable();
+        wanted.into_iter().nth_back(count.saturating_sub(1)).unwrap_or_default()
+    }
+
+    /// T1 and T2.
+    fn immediate_complaint(&self) -> Option<Complaint> {
+        let term = self.vote.term;
+        let leader = self
+            .leader_or_candidate()
+            .filter(|leader| self.membership.may_still_vote(*leader));
+        let Some(leader) = leader else {
+            return Some(Complaint::NoLeader);
+        };
+        if self.status_of(leader).is_some_and(|status| status.wanted > term) {
+            return Some(Complaint::NoLeader);
+        }
+        let needs_later_term = self.lost_in.map_or(!self.may_sign(), |lost_in| lost_in == term);
+        (needs_later_term || (leader == self.slot && self.must_step_down())).then_some(Complaint::StepDown)
+    }
+
+    fn must_step_down(&self) -> bool {
+        let leads = self.leadership.is_some();
+        let has_missed_turn = self.is_term_opened() || !self.rules.may_lead(self.vote.term, self.first_term);
+        // All voters may be unfit at once, so each waits a little. Otherwise terms would pass as fast as messages do.
+        let is_unfit = (!self.may_append || !self.may_sign() || !(leads || self.may_campaign))
+            && self.timers.online.since(self.timers.entered_at) >= self.settings.election_min_ms
+            && !self.membership.other_voters(self.slot).is_empty();
+        (!leads && has_missed_turn) || is_unfit || self.is_far_behind()
+    }
+
+    /// T3 to T5. A node that cannot take part would end every term, so its timers stand still.
+    fn timeout(&mut self, is_requested: bool) -> Option<Complaint> {
+        let leader = self.leader_or_candidate()?;
+        let is_excused = !self.may_append || self.is_far_behind();
+        // On a slow link, the leader's status shows a block long before it arrives.
+        let announced = self
+            .status_of(leader)
+            .filter(|status| status.tip.term == self.vote.term);
+        let tip = self
+            .last_known()
+            .height
+            .max(announced.map(|status| status.tip.height).unwrap_or_default());
+        if is_excused || (self.commit.term == self.vote.term && tip <= self.commit.height) {
+            self.timers.on_progress();
+        }
+        if is_excused || leader == self.slot {
+            self.timers.on_leader_heard();
+        }
+        let timers = &self.timers;
+        let has_waited = timers
+            .waiting_since
+            .is_some_and(|since| self.now.since(since) >= self.timeout_ms(2));
+        let may_rotate = !is_excused && timers.online.since(timers.entered_at) >= self.timeout_ms(5);
+        if timers.online.since(timers.heard_at) >= self.settings.election_max_ms {
+            Some(Complaint::Silence)
+        } else if timers.online.since(timers.progress_at) >= self.timeout_ms(3) {
+            Some(Complaint::Stall)
+        } else {
+            (may_rotate && (has_waited || self.rules.rotates(is_requested))).then_some(Complaint::Rotation)
+        }
+    }
+
+    /// Whether an honest voter has committed many more blocks than this node.
+    fn is_far_behind(&self) -> bool {
+        let (voters, near) = (
+            &self.members_at(self.commit).voters,
+            self.commit.height.plus(self.settings.near_blocks),
+        );
+        let ahead = self
+            .statuses()
+            .filter(|(peer, status)| status.commit > near && voters.contains(peer));
+        ahead.count() > tolerated(voters.len())
+    }
+
+    /// Enters `term` if it is a later one.
+    pub(super) fn enter_term(&mut self, term: Term) {
+        if term <= self.vote.term {
+            return;
+        }
+        self.back_off_if_stalled();
+        if let Some((by, complaint)) = self.timers.first_complaint.take() {
+            let count = self.counters.ended_terms.entry((complaint, by)).or_default();
+            *count = count.saturating_add(1);
+            self.outputs.push(BftOutput::TermEnded {
+                term: self.vote.term,
+                complaint,
+                by,
+            });
+        }
+        self.vote = VoteRecord { term, voted_for: None };
+        self.writes.stage_vote(LogOperation::SetVote(self.vote));
+        (self.leader, self.leadership, self.pending, self.signatures) = Default::default();
+        let timers = &mut self.timers;
+        [timers.entered_at, timers.heard_at, timers.progress_at] = [timers.online; 3];
+        timers.complaint.take_if(|_| timers.wanted <= term);
+        self.announce();
+    }
+
+    /// Doubles the timeouts once terms have ended in a stall under `f + 1` leaders, so under an honest one. Half of T4
+    /// counts as a stall, because T5 may end each term before T4 does.
+    fn back_off_if_stalled(&mut self) {
+        if self.timers.online.since(self.timers.progress_at) >= self.timeout_ms(3) / 2 {
+            self.timers.stalled_under.extend(self.leader_or_candidate());
+        }
+        if self.timers.stalled_under.len() > tolerated(self.members_at(self.commit).voters.len()) {
+            self.set_backoff(self.counters.backoff.saturating_add(1).min(MAX_BACKOFF));
+        }
+    }
+
+    fn set_backoff(&mut self, backoff: u32) {
+        self.counters.backoff = backoff;
+        self.timers.backoff_changed_at = self.timers.online;
+        self.timers.stalled_under.clear();
+    }
+}
