@@ -18,10 +18,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
 use quipu_client::protocol::{Rejection, ResponseBody, Unavailable};
-use quipu_consensus::engine::Role;
+use quipu_consensus::engine::{EngineKind, Role};
 use quipu_consensus::input::{PersistSeq, SessionId};
 use quipu_consensus::output::{LogOperation, StreamClass};
 use quipu_crypto::id::{Slot, Term, TransactionId};
+use quipu_ledger::codec;
 use quipu_ledger::membership::Membership;
 use quipu_ledger::store::Store;
 use tokio::sync::oneshot;
@@ -45,7 +46,7 @@ use crate::queue::drop_oldest::DropOldestQueue;
 use crate::replica::{Action, Event, Origin, Replica, StepContext, Ticket};
 use crate::storage::corruption::CorruptionReporter;
 use crate::storage::executor::{ExecuteRequest, FetchRequest};
-use crate::storage::log_writer::{LogTask, LogWriteRequest};
+use crate::storage::log_writer::{LogTask, LogWriteRequest, PendingLocks};
 use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::{SharedStatus, reported_engine};
 use crate::telemetry::timestamps::InFlightTimestamps;
@@ -89,6 +90,8 @@ struct OutboundFrame {
 pub struct EventLoop {
     replica: Replica,
     handles: Handles,
+    /// Set on a BFT chain.
+    locks: Option<PendingLocks>,
     clock: MonotonicClock,
     barrier: DurabilityBarrier<OutboundFrame>,
     timestamps: InFlightTimestamps,
@@ -130,6 +133,7 @@ impl EventLoop {
         Self {
             link_monitor: LinkMonitor::new(handles.status.slot(), reported_engine(replica.engine_kind())),
             replica,
+            locks: None,
             clock: ticks,
             barrier: DurabilityBarrier::default(),
             timestamps: InFlightTimestamps::new(Arc::clone(&handles.stages)),
@@ -148,6 +152,11 @@ impl EventLoop {
         }
     }
 
+    /// Sets the queue that takes the BFT engine's locks to the log writer.
+    pub(crate) fn with_locks(self, locks: Option<PendingLocks>) -> Self {
+        Self { locks, ..self }
+    }
+
     /// Runs until the node stops.
     ///
     /// # Errors
@@ -158,6 +167,9 @@ impl EventLoop {
 
     /// Like [`Self::run`], and also takes the inputs from the validation thread.
     pub(crate) fn run_with(mut self, inbox: &Inbox, peers: &Receiver<QueuedPeerInput>) -> Result<ExitReason, String> {
+        if self.replica.engine_kind() == EngineKind::Bft && self.locks.is_none() {
+            return Err("this event loop cannot store the BFT engine's locks; use `start::run`".to_owned());
+        }
         let mut last_tick = self.clock.now();
         loop {
             let batch = inbox.wait(
@@ -253,6 +265,8 @@ impl EventLoop {
         match input {
             PeerInput::Event(event) => self.on_event(event, actions),
             PeerInput::FrameV3 { from, session, frame } => {
+                self.timestamps
+                    .heard_blocks(peer_inbound::proposed_blocks(&frame), self.iteration_start);
                 self.with_context(|replica, context| replica.on_frame_v3(context, from, session, frame, actions));
             }
         }
@@ -423,6 +437,11 @@ impl EventLoop {
     }
 
     fn persist(&mut self, seq: PersistSeq, operations: Vec<LogOperation<ChainBlock>>, sync: bool) {
+        if let Some(locks) = &self.locks {
+            for (seq, lock) in self.replica.take_locks() {
+                locks.push(seq, codec::encode(&lock));
+            }
+        }
         for operation in &operations {
             if let LogOperation::Append(blocks) = operation {
                 let validated = blocks.iter().filter_map(ValidatedBlock::of);

@@ -19,6 +19,7 @@ use quipu_consensus::engine::Role;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::{Membership, Node, NodeRole};
+use quipu_ledger::quorum::QuorumRule;
 use tokio::sync::watch;
 
 use self::deny::DenyList;
@@ -107,6 +108,8 @@ pub struct MembershipPublisher {
     deny: DenyList,
     /// The keys that `deny` had when it was last checked for a change.
     denied_keys: Arc<[PublicKey]>,
+    /// For the warning that too many voters are denied.
+    quorum: QuorumRule,
     committed: MembershipAt,
     /// The appended membership that is not committed yet, if any.
     next: Option<Arc<Membership>>,
@@ -128,6 +131,7 @@ impl MembershipPublisher {
             contacts: Arc::default(),
             deny: DenyList::default(),
             denied_keys: Arc::default(),
+            quorum: QuorumRule::Majority,
             committed,
             next: None,
             from_peers,
@@ -145,8 +149,8 @@ impl MembershipPublisher {
     }
 
     /// Keeps the nodes in `deny` from connecting. [`Self::tick`] applies changes of the list.
-    pub(crate) fn with_deny(mut self, deny: &DenyList) -> Self {
-        self.deny = deny.clone();
+    pub(crate) fn with_deny(mut self, deny: &DenyList, quorum: QuorumRule) -> Self {
+        (self.deny, self.quorum) = (deny.clone(), quorum);
         self.tick();
         self
     }
@@ -225,8 +229,8 @@ impl MembershipPublisher {
     pub fn tick(&mut self) {
         if std::mem::replace(&mut self.denied_keys, self.deny.keys()) != self.denied_keys {
             self.publish();
-            self.deny
-                .log_effect(&self.from_peers.as_ref().unwrap_or(&self.committed).membership);
+            let latest = self.from_peers.as_ref().unwrap_or(&self.committed);
+            self.deny.log_effect(&latest.membership, self.quorum);
         }
         if self.former.take_if(|(_, until)| *until <= Instant::now()).is_some() {
             self.publish();

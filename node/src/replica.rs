@@ -9,8 +9,10 @@
 //! 3. [`Replica::sign`], after the earlier actions have been started.
 //!
 //! Invariants: `executed <= min(committed, durable)` and `durable <= appended`, for this node's heights. A block is
-//! passed to the engine only after local execution has produced the execution commitment in its header.
+//! passed to the engine only after local execution has produced the execution commitment in its header. The BFT engine
+//! instead takes every valid block, and asks for that check before it appends one (`bft`).
 
+mod bft;
 mod block_requests;
 mod certificates;
 mod clock_skew;
@@ -31,13 +33,15 @@ mod result_mismatch;
 mod time;
 mod tips;
 mod upgrades;
+mod waiting_work;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::iter;
 use std::sync::Arc;
 
+use quipu_consensus::bft_message::QuorumCertificate;
 use quipu_consensus::engine::{Engine, EngineKind, EngineStatus, Role};
-use quipu_consensus::input::{Entropy, Input, SessionId, Tick};
+use quipu_consensus::input::{Entropy, Input, PersistSeq, SessionId, Tick};
 use quipu_consensus::message::Message;
 use quipu_consensus::output::{Output, RoleChange};
 use quipu_crypto::id::{BlockId, Height, NetworkId, Slot, TimeMs, TransactionId};
@@ -46,6 +50,7 @@ use quipu_ledger::certificate::Certificate;
 use quipu_ledger::governance::{Governance, Level};
 use quipu_ledger::rules::ChainTip;
 
+pub(crate) use self::bft::NodeSigner;
 use self::block_requests::BlockRequests;
 use self::certificates::CertificateCollector;
 use self::clock_skew::ClockTracker;
@@ -61,6 +66,7 @@ use self::read_index::LinearizableReads;
 use self::result_mismatch::MismatchedBranch;
 use self::tips::ChainTips;
 use self::upgrades::HeldUpgrades;
+use self::waiting_work::WaitingWork;
 #[doc(hidden)]
 pub use crate::compat::in_replica::*;
 use crate::config::Timing;
@@ -153,6 +159,9 @@ pub struct Replica {
     /// Forwarded transactions that were dropped for lack of capacity and must be reported to the peers that sent them.
     dropped_forwards: BTreeMap<(Slot, SessionId), Vec<TransactionId>>,
     reads: LinearizableReads,
+    /// The BFT engine's locks, until the caller takes them.
+    locks: Vec<(PersistSeq, QuorumCertificate)>,
+    work: WaitingWork,
     stopping: bool,
 }
 
@@ -214,6 +223,8 @@ impl Replica {
             leader_link_busy: None,
             dropped_forwards: BTreeMap::new(),
             reads: LinearizableReads::default(),
+            locks: Vec::new(),
+            work: WaitingWork::default(),
             stopping: false,
         }
         .with_governance(governance)
@@ -292,6 +303,8 @@ impl Replica {
                 self.refuse_download_from(context, from, out);
             }
             Event::Signed(signed) => self.on_commit_signature(context, signed, out),
+            // On a BFT chain these only let the validator notice forks. The engine gets its own.
+            Event::Certified(_) if self.is_bft() => {}
             Event::Certified(certificate) => self.on_peer_certificate(&certificate, out),
             Event::Contradicted(fork) => self.on_certified_fork(fork, out),
             Event::Submit { origin, transaction } => self.on_submit(context.now, origin, transaction, out),
@@ -380,6 +393,7 @@ impl Replica {
     /// Call it after each batch of events.
     pub fn advance(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         self.clocks.observe(context.now, context.wall, self.executed_time);
+        self.check_proposals(context, out);
         self.count_own_signature(context, out);
         self.finish_change(context, out);
         self.review_held_upgrades(context.now, out);
@@ -398,6 +412,9 @@ impl Replica {
 
     fn on_tick(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         self.check_clock(context, out);
+        if self.is_bft() {
+            self.report_waiting_work(context, out);
+        }
         self.step_engine(context, Input::Tick, out);
         self.serve_suffix_requests(context, out);
         self.certify_tip(context, out);
@@ -463,6 +480,7 @@ impl Replica {
             self.on_engine_output(context, output, out);
         }
         self.send_paxos_outputs(out);
+        self.perform_bft_outputs(out);
     }
 
     fn on_engine_output(&mut self, context: &StepContext<'_>, output: Output<ChainBlock>, out: &mut Vec<Action>) {
@@ -493,6 +511,9 @@ impl Replica {
                 });
             }
             Output::Commit { upto } => {
+                if self.is_bft() && !self.waiting.is_empty() {
+                    self.on_work_committed(upto.height);
+                }
                 assert!(
                     upto.height >= self.committed.height,
                     "the engine's commit height decreased"

@@ -19,11 +19,13 @@ mod syncing_service;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
+use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::{Height, Incarnation};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_crypto::key_file;
 use quipu_genesis::{Genesis, ceremony};
 use quipu_ledger::membership::Node;
+use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::store::{ExecutionPool, Executor, LogChange, Store, StoreError};
 
 use self::components::Components;
@@ -194,6 +196,10 @@ impl PreparedNode {
         self.next_key.iter().chain([&self.key]).map(SecretKey::public).collect()
     }
 
+    fn quorum_rule(&self) -> QuorumRule {
+        QuorumRule::of(self.genesis.block().header().version)
+    }
+
     /// This node's record in the genesis, or `None` if it is not a founding node.
     #[must_use]
     pub fn founder(&self) -> Option<&Node> {
@@ -207,7 +213,7 @@ impl PreparedNode {
 /// # Errors
 /// A [`StartError`] that names the invalid file.
 pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, StartError> {
-    let (config, extra) = config::read_all(dir)?;
+    let (config, mut extra) = config::read_all(dir)?;
     // Check the certificates now: a new node starts its HTTP API only after state sync, which may take hours.
     let tls_settings = [
         config.http.as_ref().and_then(|http| http.tls.as_ref()),
@@ -223,6 +229,7 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
         path: genesis_path,
         message: error.to_string(),
     })?;
+    extra.engine = select_engine(dir, extra.engine, genesis.is_bft())?;
     let (incarnation, _) = node_dir::read_incarnation(&dir.join(DATA_DIR))?;
     let founder = genesis.membership().node_by_key(&key.public());
     if let Some(node) = founder.filter(|node| node.incarnation != incarnation) {
@@ -252,6 +259,23 @@ pub fn prepare(dir: &Path, passphrase: Option<&str>) -> Result<PreparedNode, Sta
     check_deny(dir, &prepared.extra.deny, &prepared.own_keys())?;
     prepared.deny.replace(&prepared.extra.deny);
     Ok(prepared)
+}
+
+/// The engine that the node in `dir` runs. `raft` stands for the chain's own engine, because it is the default.
+fn select_engine(dir: &Path, configured: EngineKind, is_bft_chain: bool) -> Result<EngineKind, ConfigError> {
+    let founded = match (configured, is_bft_chain) {
+        (EngineKind::Raft | EngineKind::Bft, true) => return Ok(EngineKind::Bft),
+        (_, true) => "with",
+        (EngineKind::Bft, false) => "without",
+        (_, false) => return Ok(configured),
+    };
+    Err(ConfigError::Invalid {
+        path: dir.join(config::CONFIG_FILE),
+        message: format!(
+            "engine = \"{configured}\": this network was founded {founded} the BFT engine, which cannot be changed; \
+             remove the line"
+        ),
+    })
 }
 
 /// Fails if the node in `dir` would deny itself.

@@ -5,5 +5,6 @@ pub mod disk_monitor;
 pub mod executor;
 pub mod log_writer;
 pub mod pruner;
+mod result_check;
 pub mod scrubber;
 pub mod watermark;

@@ -5,19 +5,20 @@
 //! parents and whose transaction signatures were verified. A granted vote contains only verified signatures. The
 //! replica checks the execution commitment.
 
+mod bft;
+mod block_cache;
 mod certificates;
 mod paxos;
 pub mod signature_cache;
 pub mod signature_pool;
 
 use std::cell::Cell;
-use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use quipu_consensus::engine::EngineKind;
 use quipu_consensus::message::{Append, Message, RepairResponse, VoteResponse, VoteSignature};
 use quipu_crypto::hash::Hash;
-use quipu_crypto::id::{Height, Incarnation, NetworkId, Slot};
+use quipu_crypto::id::{BlockId, Height, Incarnation, NetworkId, Slot};
 use quipu_crypto::key::PublicKey;
 use quipu_crypto::signature::{self, Signature};
 use quipu_ledger::block::{Block, BlockError, BlockKind};
@@ -28,6 +29,7 @@ use quipu_ledger::membership::Membership;
 use quipu_ledger::rules::{self, Ancestors, BlockValidationError, ChainTip, ProposerSignatures, signatures};
 use quipu_ledger::vote::{EngineId, SignatureEntry, VoteStatement};
 
+use self::block_cache::BlockCache;
 use self::certificates::AncestorLookup;
 pub use self::certificates::CommitSignature;
 use crate::evidence::equivocation::{EquivocationDetector, EvidenceCandidate};
@@ -108,16 +110,23 @@ pub enum TipUpdate {
     Meets(Arc<ChainTip>),
 }
 
+/// The part of a list of blocks that could be validated.
+struct ValidatedBlocks {
+    /// The known block after which that part starts.
+    previous: Option<BlockId>,
+    blocks: Vec<ChainBlock>,
+    /// Where it ends, if the next block needs an ancestor that is not available right now.
+    cut_at: Option<BlockId>,
+}
+
 /// Validates messages from peers.
 pub struct MessageValidator {
     slot: Slot,
     network: NetworkId,
     engine: EngineKind,
     signatures: Arc<SignatureCache>,
-    /// Valid blocks by hash. `order` lists them oldest first, and the oldest are evicted at the cache limit.
-    cache: HashMap<Hash, ValidatedBlock, ahash::RandomState>,
+    cache: BlockCache,
     cache_limit: usize,
-    order: VecDeque<Hash>,
     /// The tip of the committed chain at startup. It has no entry in the cache.
     startup_tip: Arc<ChainTip>,
     /// The local tip. It is kept outside the cache, so that its children can always be validated.
@@ -147,9 +156,8 @@ impl MessageValidator {
             network: startup_tip.network(),
             engine: EngineKind::Raft,
             signatures,
-            cache: HashMap::default(),
+            cache: BlockCache::default(),
             cache_limit: CACHED_BLOCKS,
-            order: VecDeque::new(),
             local_tip: Arc::clone(&startup_tip),
             match_point: Arc::clone(&startup_tip),
             startup_tip,
@@ -212,17 +220,13 @@ impl MessageValidator {
 
     /// Caches a valid block, so that its children can be validated.
     pub fn cache_block(&mut self, validated: ValidatedBlock) {
-        let hash = validated.tip.id().hash;
+        self.cache_block_for(self.slot, validated);
+    }
+
+    fn cache_block_for(&mut self, owner: Slot, validated: ValidatedBlock) {
         self.equivocations
             .record_header(validated.tip.header(), validated.signature);
-        if self.cache.insert(hash, validated).is_none() {
-            self.order.push_back(hash);
-        }
-        while self.order.len() > self.cache_limit {
-            if let Some(oldest) = self.order.pop_front() {
-                self.cache.remove(&oldest);
-            }
-        }
+        self.cache.insert(owner, validated, self.cache_limit);
     }
 
     /// Validates a message from the peer `from`. `stored` is the chain in the store.
@@ -271,11 +275,38 @@ impl MessageValidator {
         append: Append<BlockBytes>,
     ) -> Result<Append<ChainBlock>, ValidationError> {
         let (mut append, encoded) = take_blocks(append);
-        let mut parent = None;
+        let decoded = encoded
+            .into_iter()
+            .map(|bytes| Ok((Block::decode(bytes.as_slice())?, bytes)));
+        let ValidatedBlocks {
+            previous,
+            blocks,
+            cut_at,
+        } = self.validate_blocks(stored, self.slot, decoded)?;
+        append.previous = previous.unwrap_or(append.previous);
+        append.commit = cut_at.map_or(append.commit, |last| clamp_commit(append.commit, last));
+        let startup_tip = self.startup_tip.id();
+        if blocks.is_empty() && append.previous.height < startup_tip.height {
+            // Every leader has the committed blocks. Refer to the committed tip, so that the leader continues from
+            // there.
+            append.previous = startup_tip;
+            append.commit = append.commit.max(startup_tip);
+        }
+        Ok(with_blocks(append, blocks))
+    }
+
+    /// Validates consecutive blocks from the first whose parent is known, and caches them for `owner`.
+    fn validate_blocks(
+        &mut self,
+        stored: &dyn Ancestors,
+        owner: Slot,
+        decoded: impl IntoIterator<Item = Result<(Block, BlockBytes), BlockError>>,
+    ) -> Result<ValidatedBlocks, ValidationError> {
+        let (mut parent, mut previous, mut cut_at) = (None, None, None);
         let mut blocks: Vec<ChainBlock> = Vec::new();
         let (mut unverified, mut proposers) = (Vec::new(), ProposerSignatures::default());
-        for (index, bytes) in encoded.into_iter().enumerate() {
-            let block = Block::decode(bytes.as_slice())?;
+        for (index, decoded) in decoded.into_iter().enumerate() {
+            let (block, bytes) = decoded?;
             if let Some(received) = SignedHeader::of(&block) {
                 self.observe_header(stored, &received, block.hash());
             }
@@ -290,11 +321,11 @@ impl MessageValidator {
                 // The parent was evicted, or is older than the block that was committed at startup. If this node has
                 // the block itself, start the append there and validate the blocks after it.
                 parent = self.find_local_tip(stored, &block.hash());
-                append.previous = parent.as_ref().map_or(append.previous, |tip| tip.id());
+                previous = parent.as_ref().map(|tip| tip.id()).or(previous);
                 continue;
             };
             if blocks.is_empty() {
-                append.previous = tip.id();
+                previous = Some(tip.id());
             }
             // The hash covers everything except the proposer's signature, so if both match, this is the cached block.
             let validated = self.cache.get(&block.hash());
@@ -308,7 +339,7 @@ impl MessageValidator {
                 continue;
             }
             let Some(next) = self.check_block(stored, &tip, &blocks, &block, &mut proposers)? else {
-                append.commit = clamp_commit(append.commit, tip.id());
+                cut_at = Some(tip.id());
                 break;
             };
             self.equivocations.record_opening_votes(&block, tip.id());
@@ -320,15 +351,12 @@ impl MessageValidator {
         blocks
             .iter()
             .filter_map(ValidatedBlock::of)
-            .for_each(|validated| self.cache_block(validated));
-        let startup_tip = self.startup_tip.id();
-        if blocks.is_empty() && append.previous.height < startup_tip.height {
-            // Every leader has the committed blocks. Refer to the committed tip, so that the leader continues from
-            // there.
-            append.previous = startup_tip;
-            append.commit = append.commit.max(startup_tip);
-        }
-        Ok(with_blocks(append, blocks))
+            .for_each(|validated| self.cache_block_for(owner, validated));
+        Ok(ValidatedBlocks {
+            previous,
+            blocks,
+            cut_at,
+        })
     }
 
     /// Checks that `block` is a valid child of `parent`, and adds the proposer's signature to `proposers` for batch

@@ -1,6 +1,6 @@
 //! Request handling for QUIC clients and the HTTP API. Submissions go to the ingress queue, and reads go to the store.
 //!
-//! Invariant: a linearizable read is served from a state that the leader confirmed after the request arrived. This
+//! Invariant: a linearizable read is served from a state that a quorum confirmed after the request arrived. This
 //! service never writes to the store.
 
 mod extended;
@@ -21,14 +21,14 @@ use crossbeam_channel::Sender;
 use quipu_client::protocol::metrics::ProcessUsage;
 use quipu_client::protocol::{
     ChangeRejection, Consistency, Entry, ExtendedRequestBody, MAX_PAGE_ENTRIES, MAX_REQUEST_BYTES, MAX_RESPONSE_BYTES,
-    NODE_METRICS_VERSION, NodeMetrics, RequestBody, ResponseBody, Unavailable, VersionEntry,
+    NODE_METRICS_VERSION, NodeMetrics, OrderingEngine, RequestBody, ResponseBody, Unavailable, VersionEntry,
 };
 use quipu_crypto::id::{Height, Slot, TimeMs, TransactionId};
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
 use quipu_ledger::governance::Level;
-use quipu_ledger::membership::SignedRequest;
+use quipu_ledger::membership::{Membership, SignedRequest};
 use quipu_ledger::operation::{Namespace, Version};
 use quipu_ledger::prover::ReceiptOptions;
 use quipu_ledger::range::KeyRange;
@@ -211,7 +211,8 @@ impl ClientService {
 
     /// Forwards a membership change to the event loop. Any client may send one, because its signatures authorise it.
     async fn on_change_request(&self, request: Vec<u8>) -> ResponseBody {
-        if !self.status.leads() {
+        // On a BFT chain every voter takes note of the request, and ends the term of a leader that ignores it.
+        if !self.status.leads() && self.status.engine() != OrderingEngine::Bft {
             return ResponseBody::Unavailable(Unavailable::NotLeader);
         }
         let request: SignedRequest = match codec::decode(&request, MAX_REQUEST_BYTES) {
@@ -246,6 +247,13 @@ impl ClientService {
             Unavailable::NotLeader
         } else if let Some(slot) = to.filter(|slot| !membership.voters().any(|voter| voter.slot == *slot)) {
             Unavailable::Invalid(format!("slot {slot} is not a voter"))
+        } else if let Some(next) = self
+            .next_in_turn(&membership)
+            .filter(|next| to.is_some_and(|to| to != *next))
+        {
+            Unavailable::Invalid(format!(
+                "the voters of a BFT chain lead in turn, and slot {next} is next"
+            ))
         } else if self
             .events
             .try_send(LoopEvent::Replica(Event::Transfer { to }))
@@ -256,6 +264,14 @@ impl ClientService {
             return ResponseBody::Transferring;
         };
         ResponseBody::Unavailable(error)
+    }
+
+    /// On a BFT chain, the candidate of the next term. A leader cannot choose another successor.
+    fn next_in_turn(&self, membership: &Membership) -> Option<Slot> {
+        let count = u64::try_from(membership.voters().count()).ok()?;
+        let turn = self.status.get().term.next().get().checked_rem(count)?;
+        let next = membership.voters().nth(usize::try_from(turn).ok()?)?;
+        (self.status.engine() == OrderingEngine::Bft).then_some(next.slot)
     }
 
     /// This node's key in the current membership, or `None` if it is not a member.

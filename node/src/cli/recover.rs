@@ -120,10 +120,16 @@ fn describe_survivor(survivor: &Survivor) -> String {
             lost.height, lost.term
         ));
     }
+    // A dishonest leader can give one node a longer branch than the one that was committed.
+    let choice = if survivor.tip.header().is_bft() {
+        "that has the most blocks which a majority is known to have had"
+    } else {
+        "whose last block has the highest term"
+    };
     text.push_str(&format!(
         "\n\nA majority is known to have had this chain up to block {certified}. Any block committed above block {} \
-         is lost if the network continues from this node.\nChoose the surviving node whose last block has the \
-         highest term; if several do, choose the one with the highest block.\n\
+         is lost if the network continues from this node.\nChoose the surviving node {choice}; \
+         if several do, choose the one with the highest block.\n\
          If the ledger has witnesses, check that this node has each head that `quipu witness get` lists. A witness \
          whose head is lost refuses the recovered chain permanently.",
         tip.height

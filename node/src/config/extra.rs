@@ -24,7 +24,8 @@ const SECTIONS: &[&str] = &["engine", "deny", "timing", "proxy", "index", "archi
 pub struct ExtraSections {
     /// The protocol by which this node elects a leader: `raft` or `paxos`. Paxos also keeps a leader when only some
     /// links between the nodes work. Nodes with different engines work together, so a network can change engines one
-    /// restart at a time.
+    /// restart at a time. If the genesis has `engine = "bft"`, the node runs `bft` instead of `raft`, and `paxos` is an
+    /// error.
     pub engine: EngineKind,
     /// Keys of nodes with which this node has no connection, as shown by `quipu node list`; at most 256. A denied voter
     /// counts as down. A reload applies the list.
@@ -101,7 +102,7 @@ mod tests {
         assert_eq!(engine("engine = 'raft'").unwrap(), EngineKind::Raft);
         assert_eq!(engine("engine = 'paxos'").unwrap(), EngineKind::Paxos);
         for (wrong, advice) in [
-            ("engine = 'Paxos'", "expected `raft` or `paxos`"),
+            ("engine = 'Paxos'", "`raft`, `paxos`, `bft`"),
             ("engine = paxos", "engine = \"paxos\""),
             ("Engine = 'paxos'", "engine = \"paxos\""),
             ("engine = 2", "engine = \"paxos\""),

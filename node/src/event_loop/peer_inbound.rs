@@ -4,6 +4,7 @@
 use std::time::Instant;
 
 use crossbeam_channel::Sender;
+use quipu_consensus::bft_message::BftMessage;
 use quipu_consensus::input::SessionId;
 use quipu_consensus::message::Message;
 use quipu_crypto::id::Slot;
@@ -14,6 +15,7 @@ use super::misbehaviour::LogThrottle;
 use crate::inbox::{LoopEvent, PeerInput};
 use crate::mempool::ingress::IngressSender;
 use crate::network::{InboundEvent, PeerEvent};
+use crate::protocol::block::ChainBlock;
 use crate::protocol::peer::{PeerFrame, TransactionBytes};
 use crate::protocol::peer_v3::PeerFrameV3;
 use crate::queue::drop_oldest::DropOldestQueue;
@@ -29,7 +31,7 @@ pub enum FrameRoute {
     On(Event),
     /// The frame carries forwarded transactions, which go to the ingress queue.
     ToAdmission(Vec<TransactionBytes>),
-    /// The frame refers to an unknown block and is ignored.
+    /// The frame is ignored: it refers to an unknown block, or is for another engine.
     Left,
     /// The frame is invalid. No honest node sends it.
     Faulty(ValidationError),
@@ -44,6 +46,7 @@ pub fn validate_frame(
     frame: PeerFrame,
 ) -> FrameRoute {
     match frame {
+        frame if validator.ignores(&frame) => FrameRoute::Left,
         PeerFrame::Engine(message) => match validator.validate(stored, from, message) {
             Ok(message) => FrameRoute::On(Event::Engine { from, session, message }),
             Err(error) => FrameRoute::Faulty(error),
@@ -85,8 +88,7 @@ pub fn validate_frame(
     }
 }
 
-/// Runs `validate`. For a valid append, records the queueing and validation times, weighted by its number of
-/// transactions.
+/// Runs `validate`, and records its latency if the frame is a valid append.
 fn with_latency_recorded(
     stages: &PipelineLatencies,
     since: Instant,
@@ -97,17 +99,26 @@ fn with_latency_recorded(
     if let FrameRoute::On(Event::Engine { message, .. }) = &route
         && let Message::Append(append) = message
     {
-        let transactions = append
-            .blocks
-            .iter()
-            .map(|block| block.block().transactions().len())
-            .sum::<usize>();
-        let count = u64::try_from(transactions).unwrap_or(u64::MAX);
-        let waited = started.saturating_duration_since(since);
-        stages.inspection.queue.record(waited, count);
-        stages.inspection.record_batch(started, count);
+        record_latency(stages, since, started, &append.blocks);
     }
     route
+}
+
+/// Records the queueing and validation times of `blocks`, weighted by their number of transactions.
+fn record_latency(stages: &PipelineLatencies, since: Instant, started: Instant, blocks: &[ChainBlock]) {
+    let transactions: usize = blocks.iter().map(|block| block.block().transactions().len()).sum();
+    let count = u64::try_from(transactions).unwrap_or(u64::MAX);
+    let waited = started.saturating_duration_since(since);
+    stages.inspection.queue.record(waited, count);
+    stages.inspection.record_batch(started, count);
+}
+
+/// The blocks that a BFT leader proposes in `frame`.
+pub(super) fn proposed_blocks(frame: &PeerFrameV3<ChainBlock>) -> &[ChainBlock] {
+    match frame {
+        PeerFrameV3::Bft(BftMessage::Propose(branch)) => &branch.blocks,
+        _ => &[],
+    }
 }
 
 /// The state and the channels of the validation thread.
@@ -128,7 +139,12 @@ impl ValidationThread<'_> {
         }
         let input = match event {
             InboundEvent::Peer(event) => self.route(event).map(PeerInput::from),
-            InboundEvent::FrameV3 { from, session, frame } => self.route_v3(from, session, *frame),
+            InboundEvent::FrameV3 {
+                from,
+                session,
+                frame,
+                since,
+            } => self.route_v3(from, session, *frame, since),
         };
         let fork = self.validator.take_fork().map(Box::new).map(Event::Contradicted);
         let candidates = self.validator.take_evidence_candidates().into_iter();
@@ -163,9 +179,15 @@ impl ValidationThread<'_> {
         }
     }
 
-    fn route_v3(&mut self, from: Slot, session: SessionId, frame: PeerFrameV3) -> Option<PeerInput> {
-        match self.validator.validate_v3(self.stored, frame) {
-            Ok(frame) => frame.map(|frame| PeerInput::FrameV3 { from, session, frame }),
+    fn route_v3(&mut self, from: Slot, session: SessionId, frame: PeerFrameV3, since: Instant) -> Option<PeerInput> {
+        let started = Instant::now();
+        match self.validator.validate_v3_from(self.stored, from, frame) {
+            Ok(frame) => frame.map(|frame| {
+                if let blocks @ [_, ..] = proposed_blocks(&frame) {
+                    record_latency(self.stages, since, started, blocks);
+                }
+                PeerInput::FrameV3 { from, session, frame }
+            }),
             Err(error) => Some(self.report_faulty(from, &error).into()),
         }
     }

@@ -42,6 +42,7 @@ impl EventLoop {
         if let Some(links) = self.link_monitor.poll(&self.handles.peers, self.iteration_start) {
             self.handles.status.set_links(links);
         }
+        *self.handles.status.bft.lock() = self.replica.bft_status().cloned();
         let executed = self.replica.executed();
         let waiting = u64::try_from(self.replica.waiting()).unwrap_or(u64::MAX);
         let certified = self.replica.certified();

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use quipu_consensus::bft_message::Phase;
 use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::signature::Signature;
 use quipu_ledger::block::{Block, BlockKind, Header};
@@ -48,7 +49,7 @@ pub struct EquivocationDetector {
     blocks: BTreeMap<(Term, Height), SignedHeader>,
     openings: BTreeMap<Term, SignedHeader>,
     votes: StatementsByVoter<Term, VoteStatement>,
-    stored: StatementsByVoter<(Term, Height), CommitStatement>,
+    stored: StatementsByVoter<(Term, Height, Phase), CommitStatement>,
     candidates: Vec<EvidenceCandidate>,
 }
 
@@ -119,7 +120,12 @@ impl EquivocationDetector {
 
     /// Records a verified commit signature, in which the node in slot `by` states that it has stored a block.
     pub fn stored(&mut self, by: Slot, stored: (CommitStatement, Signature)) {
-        let position = (stored.0.view, stored.0.height);
+        self.record_signature(Phase::Commit, by, stored);
+    }
+
+    /// Like [`Self::stored`], for either phase of the BFT engine. Only two signatures of one phase can conflict.
+    pub(crate) fn record_signature(&mut self, phase: Phase, by: Slot, stored: (CommitStatement, Signature)) {
+        let position = (stored.0.view, stored.0.height, phase);
         let recorded = self.stored.entry(by).or_default();
         let misbehaviour = match recorded.get(&position) {
             Some(earlier) => Misbehaviour::in_stored(by, *earlier, stored),

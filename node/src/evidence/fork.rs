@@ -1,6 +1,7 @@
 //! Fork detection: a quorum has certified a different block than the one this node committed at the same height (H-1 in
 //! `docs/consensus.md`). One dishonest voter can obtain such a certificate, so the node halts only if the signers have
-//! also executed the other branch.
+//! also executed the other branch. On a BFT chain it takes more dishonest voters than the chain tolerates, so the node
+//! halts unless the voters have changed since.
 //!
 //! Blocks that extend the local chain are not tracked. For competing branches, the most recent headers are kept
 //! regardless of who sent them, and a certificate for one is verified against the membership that the local chain has
@@ -12,9 +13,10 @@ use std::collections::VecDeque;
 
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::Height;
-use quipu_ledger::block::Header;
+use quipu_ledger::block::{Block, Header};
 use quipu_ledger::certificate::{self, Certificate};
 use quipu_ledger::evidence::{Misbehaviour, SignedHeader};
+use quipu_ledger::recovery::RecoverySummary;
 use quipu_ledger::rules::Ancestors;
 use quipu_ledger::store::Store;
 
@@ -53,11 +55,32 @@ impl CertifiedFork {
     /// Saves the evidence. Returns the reason for which the node must halt, or `None` if it can continue.
     #[must_use]
     pub fn report(&self, store: &Store) -> Option<String> {
-        if self.is_executed(store) {
+        let must_halt = if self.held.is_bft() {
+            self.is_by_current_voters(store) == Some(true)
+        } else {
+            self.is_executed(store)
+        };
+        if must_halt {
             return Some(self.save_evidence(store));
         }
         self.report_once(store);
         None
+    }
+
+    /// Whether the voters have neither changed nor been recovered since the fork. Otherwise one node could halt all
+    /// others with a certificate that a recovery has discarded, or one of retired keys. `None` if a read fails.
+    fn is_by_current_voters(&self, store: &Store) -> Option<bool> {
+        let in_force = |height| store.block(store.header(height).ok()??.membership).ok()?;
+        let voters = |block: &Block| Some(Vec::from_iter(block.membership()?.voters().map(|voter| voter.key)));
+        let at_fork = in_force(self.certificate.membership.min(self.held.height.previous()?))?;
+        let mut later = in_force(store.tip().height)?;
+        while later.header().height > at_fork.header().height {
+            if RecoverySummary::of(&later).is_some() || voters(&later) != voters(&at_fork) {
+                return Some(false);
+            }
+            later = in_force(later.header().height.previous()?)?;
+        }
+        Some(true)
     }
 
     /// Whether the signers have executed blocks that the chain in `store` does not have. An honest signer never
@@ -69,15 +92,19 @@ impl CertifiedFork {
         theirs.height >= self.held.height || own.is_some_and(|own| own.results_chain != theirs.results_chain)
     }
 
-    /// Saves and logs a fork that is not executed, unless one at this height is already saved.
+    /// Saves and logs a fork that does not halt the node, unless one at this height is already saved.
     fn report_once(&self, store: &Store) {
         let path = evidence::evidence_dir(store).join(self.file_name());
         if !path.exists() && !path.with_extension("txt").exists() {
             let (location, offenders) = (self.save_proof(store), self.describe_offenders(store));
+            let why = if self.held.is_bft() {
+                "dishonest nodes or a forced recovery. The voters have changed since"
+            } else {
+                "a dishonest node. Nothing shows that they have executed it"
+            };
             tracing::error!(
                 "a majority of the voters has signed a different block at height {} than the one this node committed, \
-                 which takes a dishonest node. Nothing shows that they have executed it, so this node continues. \
-                 {location}{offenders}",
+                 which takes {why}, so this node continues. {location}{offenders}",
                 self.held.height,
             );
         }
@@ -205,5 +232,62 @@ impl ForkTracker {
     /// Returns the fork detected since the last call, if any.
     pub fn take(&mut self) -> Option<CertifiedFork> {
         self.fork.take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_crypto::id::{Incarnation, Slot, Term, TimeMs};
+    use quipu_fixtures::fixture;
+    use quipu_ledger::block::BFT_HEADER_VERSION;
+    use quipu_ledger::membership::SignedRequest;
+    use quipu_ledger::recovery::SignedRecovery;
+    use quipu_ledger::rules::ChainTip;
+    use quipu_ledger::store::LogChange;
+
+    use super::*;
+
+    /// Whether a node of a BFT chain halts for a fork at block 1, if `second` builds its block 2.
+    fn halts(voters: &[u32], second: impl Fn(&ChainTip) -> Block) -> bool {
+        let genesis = fixture::genesis_in(BFT_HEADER_VERSION, 1, fixture::with_nodes(voters));
+        let (tip, dir) = (ChainTip::genesis(&genesis).unwrap(), tempfile::tempdir().unwrap());
+        let [held, shown] = [1, 2].map(|term| fixture::opening(&tip, Term(term), 1, voters));
+        let (data, options) = (dir.path().join("data"), fixture::small_store());
+        let store = Store::create_with(&data, tip.network(), &genesis, Incarnation([1; 16]), &options).unwrap();
+        let blocks = [held.clone(), second(&tip.check(&held).unwrap())];
+        store.write_log(&blocks.map(LogChange::Append), false).unwrap();
+        let fork = CertifiedFork {
+            held: held.header().clone(),
+            shown: SignedHeader::of(&shown).unwrap(),
+            above: Vec::new(),
+            certificate: fixture::certificate(shown.header(), Term(2), &fixture::by(voters)),
+        };
+        let reason = fork.report(&store);
+        assert_eq!(find_saved_fork(&store).unwrap(), "contradiction-1");
+        reason.is_some()
+    }
+
+    #[test]
+    fn a_fork_halts_a_bft_node_unless_the_voters_have_changed_or_been_recovered() {
+        let change = |tip: &ChainTip, voters: &[u32]| {
+            let request = fixture::change_request(tip, TimeMs::ZERO, fixture::with_nodes(voters));
+            let approvals = Vec::new();
+            fixture::next(
+                tip,
+                fixture::membership_of(tip.begin_change(SignedRequest { request, approvals })),
+            )
+        };
+        let recover = |tip: &ChainTip| {
+            let (request, approvals) = (fixture::recovery_request(tip, TimeMs::ZERO, Slot(1)), Vec::new());
+            fixture::recovery_block(tip, SignedRecovery { request, approvals }, 1, &fixture::node_key(1))
+        };
+        let four = [1, 2, 3, 4];
+        assert!(halts(&four, |tip| fixture::next(
+            tip,
+            fixture::transactions_of(Vec::new())
+        )));
+        assert!(halts(&four, |tip| change(tip, &four)));
+        assert!(!halts(&four, |tip| change(tip, &[1, 2, 3])));
+        assert!(!halts(&four, recover) && !halts(&[1], recover));
     }
 }

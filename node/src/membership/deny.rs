@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::membership::{Membership, Node};
-use quipu_ledger::quorum::majority;
+use quipu_ledger::quorum::QuorumRule;
 
 /// The keys in the `deny` entry of `node.toml`. All clones share them, so a reload reaches every thread.
 #[derive(Clone, Debug, Default)]
@@ -30,7 +30,7 @@ impl DenyList {
     }
 
     /// Logs what the list does to `membership`.
-    pub(super) fn log_effect(&self, membership: &Membership) {
+    pub(super) fn log_effect(&self, membership: &Membership, quorum: QuorumRule) {
         for key in &*self.keys() {
             if let Some(node) = all_nodes(membership).find(|node| node.key == *key) {
                 tracing::info!(node = node.name, "deny: refusing all connections with this peer");
@@ -40,7 +40,7 @@ impl DenyList {
         }
         let slots = self.slots(membership);
         let remaining = membership.voters().filter(|voter| !slots.contains(&voter.slot));
-        if remaining.count() < majority(membership.voters().count()) {
+        if remaining.count() < quorum.size(membership.voters().count()) {
             tracing::warn!("deny: the remaining voters are not a quorum, so they cannot commit by themselves");
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use quipu_consensus::input::SessionId;
@@ -21,6 +22,8 @@ pub(crate) enum InboundEvent {
         from: Slot,
         session: SessionId,
         frame: Box<PeerFrameV3>,
+        /// When the frame was received.
+        since: Instant,
     },
 }
 

@@ -365,6 +365,7 @@ fn decode(context: &NetworkContext, session: &PeerSession, bytes: &[u8]) -> Resu
             from: session.slot,
             session: session.id,
             frame: Box::new(frame?),
+            since: Instant::now(),
         },
         None => InboundEvent::Peer(PeerEvent::Frame {
             from: session.slot,

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quipu_consensus::bft_message::{BftMessage, Branch};
 use quipu_consensus::block::{Block as EngineBlock, Configuration};
 use quipu_consensus::message::{Append, Message, VoteSignature};
 use quipu_consensus::paxos_message::{PaxosMessage, Suffix};
@@ -128,6 +129,15 @@ pub fn paxos_to_wire(message: PaxosMessage<ChainBlock>) -> PaxosMessage<BlockByt
             blocks: blocks.collect(),
             commit: suffix.commit,
         })
+    });
+    message
+}
+
+/// Like [`to_wire`], for a BFT message.
+pub(crate) fn bft_to_wire(message: BftMessage<ChainBlock>) -> BftMessage<BlockBytes> {
+    let Ok(message) = message.map_branch(|Branch { blocks, certificates }| {
+        let blocks = blocks.iter().map(|block| block.encoded.to_vec().into()).collect();
+        Ok::<_, Infallible>(Branch { blocks, certificates })
     });
     message
 }

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use quipu_client::protocol::LinkTable;
+use quipu_consensus::bft_message::BftMessage;
 use quipu_consensus::paxos_message::PaxosMessage;
 use quipu_ledger::codec::{self, DecodeError};
 use serde::{Deserialize, Serialize};
@@ -19,13 +20,14 @@ const TAG: u8 = 0x7e;
 /// A message between nodes that needs [`PEER_ALPN_3`]. Its blocks are bytes on the wire, and decoded once validated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-#[expect(clippy::large_enum_variant, reason = "the larger variant is the common one")]
 pub enum PeerFrameV3<B = BlockBytes> {
     /// A message of the Paxos engine. A node that runs Raft ignores it.
     Paxos(PaxosMessage<B>),
     /// The engine and the links of the sender, and of its peers that the recipient does not reach. The network layer
     /// keeps it for status reports, so it never reaches the replica.
     Links(LinkTable),
+    /// A message of the BFT engine. It needs no newer version, because no older program can join such a network.
+    Bft(BftMessage<B>),
 }
 
 impl PeerFrameV3 {

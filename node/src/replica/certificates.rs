@@ -269,11 +269,12 @@ impl Replica {
         self.store_certificate(certificate, out);
     }
 
-    /// Returns the certificate for the next block: the newest one, unless a block already carries it.
+    /// Returns the certificate for the next block: the newest one, unless a block already carries it. The BFT
+    /// engine needs it in every block.
     pub(super) fn certificate_to_carry(&self) -> Option<Certificate> {
         let newest = self.certificates.newest.as_ref();
         newest
-            .filter(|newest| newest.height > self.certificates.carried)
+            .filter(|newest| newest.height > self.certificates.carried || self.is_bft())
             .cloned()
     }
 
@@ -294,7 +295,7 @@ impl Replica {
 
     /// On the leader: requests signatures for the block being proposed, if the network has certificates.
     pub(super) fn request_signatures(&mut self, now: Tick) {
-        if self.has_certificates() {
+        if self.has_certificates() && !self.is_bft() {
             self.certificates.requested_at = now;
             self.certificates.is_collecting = true;
             self.engine_inputs.push_back(Input::Certify);

@@ -58,6 +58,8 @@ pub(super) struct ClockTracker {
     chain: i64,
     /// Since when the local clock has been far from the median.
     wrong_since: Option<Tick>,
+    /// How many voters may report any time. The median counts only if honest readings outnumber theirs.
+    pub(super) liars: usize,
 }
 
 impl ClockTracker {
@@ -133,7 +135,7 @@ impl ClockTracker {
     /// elect it must have reported theirs, because a node that has just started and has no reports may be far off.
     pub(super) fn can_lead(&self, voters: usize) -> bool {
         let others = quorum::majority(voters).saturating_sub(1);
-        self.reports().count() >= others && !self.status().wrong
+        self.reports().count() >= others.max(self.liars.saturating_mul(2)) && !self.status().wrong
     }
 
     /// Whether a leader should try to transfer leadership now, because its clock stays wrong. Call it at every tick.
@@ -164,6 +166,9 @@ impl ClockTracker {
     /// earlier value is well behind it.
     fn median(&self, own: i64) -> i64 {
         let mut all: Vec<i64> = self.reports().map(|peer| peer.offset).chain([own]).collect();
+        if all.len() <= self.liars.saturating_mul(2) {
+            return own;
+        }
         all.sort_unstable();
         let middle = |count: usize| all.get(count / 2).copied().unwrap_or(own);
         let (earlier, later) = (middle(all.len().saturating_sub(1)), middle(all.len()));

@@ -10,6 +10,7 @@ use quipu_consensus::block::Configuration;
 use quipu_consensus::message::ExecutionReport;
 use quipu_crypto::id::{Height, Slot};
 use quipu_ledger::block::ExecutionCommitment;
+use quipu_ledger::quorum::QuorumRule;
 
 /// The execution results of this node and its peers.
 #[derive(Debug)]
@@ -73,6 +74,10 @@ impl ExecutionQuorum {
 
     /// Records a peer's report of its execution result.
     pub(super) fn record_report(&mut self, slot: Slot, report: ExecutionReport) {
+        // A peer sends this until it has executed its first block.
+        if report == ExecutionReport::default() {
+            return;
+        }
         if report.height > self.executed_height() {
             let (_, newest) = self.ahead.entry(slot).or_insert((report, report));
             *newest = report;
@@ -91,21 +96,22 @@ impl ExecutionQuorum {
         }
     }
 
-    /// Returns the highest execution commitment on which this node and a majority of each voter set agree.
+    /// Returns the highest execution commitment on which this node and a quorum of each voter set agree.
     pub(super) fn quorum_commitment(
         &self,
         own_slot: Slot,
         configuration: &Configuration,
+        rule: QuorumRule,
     ) -> Option<&ExecutionCommitment> {
         let own_height = self.executed_height();
-        let mut height = self.majority_height(own_slot, own_height, &configuration.voters);
+        let mut height = self.quorum_height(own_slot, own_height, &configuration.voters, rule);
         if !configuration.outgoing.is_empty() {
-            height = height.min(self.majority_height(own_slot, own_height, &configuration.outgoing));
+            height = height.min(self.quorum_height(own_slot, own_height, &configuration.outgoing, rule));
         }
         self.own.get(&height)
     }
 
-    fn majority_height(&self, own_slot: Slot, own_height: Height, voters: &BTreeSet<Slot>) -> Height {
+    fn quorum_height(&self, own_slot: Slot, own_height: Height, voters: &BTreeSet<Slot>, rule: QuorumRule) -> Height {
         let mut heights: Vec<Height> = voters
             .iter()
             .map(|slot| {
@@ -117,8 +123,8 @@ impl ExecutionQuorum {
             })
             .collect();
         heights.sort_unstable_by(|a, b| b.cmp(a));
-        let majority_index = voters.len() / 2;
-        heights.get(majority_index).copied().unwrap_or_default().min(own_height)
+        let last_of_quorum = rule.size(voters.len()).saturating_sub(1);
+        heights.get(last_of_quorum).copied().unwrap_or_default().min(own_height)
     }
 
     /// Returns whether a majority of the voters computed different results than this node. If so, it must not lead.
@@ -163,7 +169,20 @@ mod tests {
 
     /// The height that the leader in slot 1 would name in its next block.
     fn named(agreement: &ExecutionQuorum) -> Height {
-        agreement.quorum_commitment(Slot(1), &three_voters()).unwrap().height
+        agreement
+            .quorum_commitment(Slot(1), &three_voters(), QuorumRule::Majority)
+            .unwrap()
+            .height
+    }
+
+    /// Regression: the first leader took its peers' silence for other results, and stepped down.
+    #[test]
+    fn peers_that_have_executed_nothing_do_not_differ() {
+        let mut agreement = executed_to(1);
+        for peer in [Slot(2), Slot(3)] {
+            agreement.record_report(peer, ExecutionReport::default());
+        }
+        assert!(!agreement.is_in_minority(&three_voters().voters));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use quipu_consensus::engine::Role;
 use quipu_consensus::input::{SessionId, Tick};
 use quipu_consensus::output::StreamClass;
 use quipu_crypto::id::{Slot, TimeMs, TransactionId};
+use quipu_ledger::governance::may_be_upgrade;
 use quipu_ledger::operation::Version;
 use quipu_ledger::result::{Outcome, Reason};
 use quipu_ledger::transaction::VerifiedTransaction;
@@ -69,6 +70,8 @@ impl Replica {
             return;
         }
         let (seq, pending) = self.waiting.insert(transaction, ticket);
+        // An honest leader may hold an upgrade back.
+        pending.unordered_since = (!may_be_upgrade(pending.transaction.body())).then_some(now);
         if is_leader {
             pending.mark_sent(now);
         } else {
@@ -248,13 +251,16 @@ impl Replica {
                 rejection: rejection.clone(),
             }));
         }
-        if let Some(time) = overdue {
+        if let Some(time) = overdue.max(self.work.overdue_block_time()) {
             self.request_block_at(time, out);
         }
     }
 
     /// Requests a block whose time is at least `time`, on behalf of a waiting client.
     pub(super) fn request_block_at(&mut self, time: TimeMs, out: &mut Vec<Action>) {
+        if time > self.chain.committed_tip().header().time {
+            self.work.await_block_time(time);
+        }
         if self.role == Role::Leader {
             let tip_time = self.chain.tip().header().time;
             self.proposer.request_time(time, tip_time);

@@ -62,6 +62,7 @@ impl Replica {
         self.clocks.observe(context.now, context.wall, self.executed_time);
         match frame {
             PeerFrameV3::Links(_) => {}
+            PeerFrameV3::Bft(message) => self.on_bft_message(context, from, session, message, out),
             PeerFrameV3::Paxos(PaxosMessage::Suffix(suffix)) => self.on_suffix(context, from, session, suffix, out),
             PeerFrameV3::Paxos(PaxosMessage::HeartbeatReply(mut reply)) => {
                 // A peer without a leader commits what it has downloaded only when it has a certificate.

@@ -35,6 +35,8 @@ pub(super) struct PendingTransaction {
     sent: Option<Tick>,
     /// The number of times it was sent.
     send_count: u32,
+    /// Since when this node has expected the leader to commit it. `None` once it has, and for an upgrade.
+    pub(super) unordered_since: Option<Tick>,
 }
 
 impl PendingTransaction {
@@ -105,6 +107,21 @@ impl PendingTransactions {
         self.all.get_mut(&seq)
     }
 
+    pub(super) fn get(&self, id: &TransactionId) -> Option<&PendingTransaction> {
+        self.all.get(self.by_id.get(id)?)
+    }
+
+    pub(super) fn mark_ordered(&mut self, id: &TransactionId) {
+        if let Some(pending) = self.by_id.get(id).and_then(|seq| self.all.get_mut(seq)) {
+            pending.unordered_since = None;
+        }
+    }
+
+    /// Since when the oldest transaction has waited to be committed.
+    pub(super) fn unordered_since(&self) -> Option<Tick> {
+        self.all.values().find_map(|pending| pending.unordered_since)
+    }
+
     /// Returns whether the quotas allow another request for this transaction from `caller`.
     pub(super) fn has_capacity(&self, transaction: &VerifiedTransaction, caller: &PublicKey) -> bool {
         if self.by_id.contains_key(&transaction.id()) {
@@ -147,6 +164,7 @@ impl PendingTransactions {
             }],
             sent: None,
             send_count: 0,
+            unordered_since: None,
         };
         (self.last, self.all.entry(self.last).or_insert(pending))
     }
@@ -169,8 +187,7 @@ impl PendingTransactions {
     /// Removes a transaction that the leader had no capacity for. If it was sent more than once it stays pending,
     /// because another send may have been accepted.
     pub(super) fn remove_if_sent_once(&mut self, id: &TransactionId) -> Option<PendingTransaction> {
-        let pending = self.by_id.get(id).and_then(|seq| self.all.get(seq))?;
-        if pending.send_count > 1 {
+        if self.get(id)?.send_count > 1 {
             return None;
         }
         self.remove(id)

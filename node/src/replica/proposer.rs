@@ -82,6 +82,10 @@ impl ProposerState {
         self.in_chain.clear();
     }
 
+    pub(super) const fn last_transactions(&self) -> Height {
+        self.last_transactions
+    }
+
     pub(super) fn record_transactions_at(&mut self, height: Height) {
         self.last_transactions = height;
     }
@@ -299,8 +303,13 @@ impl Replica {
     fn next_commitment(&self) -> ExecutionCommitment {
         let parent = self.chain.tip().header().executed;
         self.execution_quorum
-            .quorum_commitment(self.slot, &to_configuration(self.chain.tip().membership()))
+            .quorum_commitment(
+                self.slot,
+                &to_configuration(self.chain.tip().membership()),
+                self.quorum_rule(),
+            )
             .filter(|executed| executed.height > parent.height)
+            .filter(|executed| !self.is_bft() || executed.height <= self.certified())
             .copied()
             .unwrap_or(parent)
     }

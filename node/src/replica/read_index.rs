@@ -1,5 +1,5 @@
 //! Linearizable reads (ReadIndex). The leader confirms its leadership and returns a height, and the read is served once
-//! this node has executed that height.
+//! this node has executed that height. On a BFT chain, every node gets the height from its own engine.
 //!
 //! Invariants: a confirmed read is served only from a state at or above its height. Every read is eventually confirmed
 //! or times out, unless it fails at once because too many are pending.
@@ -85,7 +85,7 @@ impl Replica {
     /// Starts confirming the waiting reads. A leader uses its own engine. A follower sends one `ReadIndex` request for
     /// all of them, and reads that arrive in the meantime share the next request.
     fn confirm_reads(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
-        if self.role == Role::Leader {
+        if self.role == Role::Leader || self.is_bft() {
             let requested = std::mem::take(&mut self.reads.requests);
             let requested = requested.into_values().flat_map(|request| request.readers);
             let readers: Vec<PendingRead> = requested.chain(std::mem::take(&mut self.reads.waiting)).collect();

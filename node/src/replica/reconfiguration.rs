@@ -13,9 +13,10 @@ use quipu_client::protocol::ChangeRejection;
 use quipu_consensus::engine::{AllowedChange, PeerStatus, Role};
 use quipu_consensus::input::Tick;
 use quipu_crypto::id::{Height, Slot};
-use quipu_ledger::block::Items;
+use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::membership::{Membership, Node, SignedRequest};
-use quipu_ledger::quorum::majority;
+use quipu_ledger::quorum::QuorumRule;
+use quipu_ledger::rules::NoAncestors;
 
 use super::{Action, Replica, StepContext};
 use crate::limits::PROMOTION_MS;
@@ -30,6 +31,9 @@ impl Replica {
         out: &mut Vec<Action>,
     ) -> Result<Height, ChangeRejection> {
         if self.role != Role::Leader || self.stopping {
+            if self.is_bft() {
+                self.expect_change(context, request)?;
+            }
             return Err(ChangeRejection::NotLeader);
         }
         let tip = Arc::clone(self.chain.tip());
@@ -54,6 +58,7 @@ impl Replica {
             own: self.slot,
             peers: &peers,
             now: context.now,
+            rule: self.quorum_rule(),
         };
         liveness.check_change(tip.membership(), &requested)?;
         if proposal.change != AllowedChange::Joint {
@@ -63,6 +68,36 @@ impl Replica {
         self.queue_proposal(context, block);
         self.drain_engine_inputs(context, out);
         Ok(height)
+    }
+
+    /// On another node of a BFT chain: counts a valid request as waiting work, so that the leader cannot prevent its own
+    /// removal.
+    fn expect_change(&mut self, context: &StepContext<'_>, request: SignedRequest) -> Result<(), ChangeRejection> {
+        let tip = self.chain.committed_tip();
+        let is_behind =
+            request.request.expected_height > tip.membership_height() || tip.id().term < self.engine.status().term;
+        if is_behind || self.leader.is_none() || tip.pending_change().is_some() {
+            return Ok(());
+        }
+        let invalid = |error: &dyn std::error::Error| ChangeRejection::Invalid(error.to_string());
+        addresses::check_distinct(tip.membership(), &request.request.membership).map_err(|error| invalid(&error))?;
+        let body = Body {
+            items: Items::Membership(Box::new(tip.begin_change(request))),
+            certificate: None,
+        };
+        let parent = tip.header();
+        let header = tip.next(
+            parent.term,
+            self.block_time(context),
+            parent.proposer,
+            parent.executed,
+            &body,
+        );
+        let block = Block::new(header, None, body).map_err(|error| invalid(&error))?;
+        tip.check_except_signature(&block, &NoAncestors)
+            .map_err(|error| invalid(&error))?;
+        self.await_change(context.now);
+        Ok(())
     }
 
     /// On the leader: completes the change in progress as soon as its joint block is certified, even if another leader
@@ -111,10 +146,11 @@ struct PeerLiveness<'a> {
     own: Slot,
     peers: &'a BTreeMap<Slot, PeerStatus>,
     now: Tick,
+    rule: QuorumRule,
 }
 
 impl PeerLiveness<'_> {
-    /// Checks that every new voter has caught up, and that the responsive voters form a majority in both memberships.
+    /// Checks that every new voter has caught up, and that the responsive voters form a quorum in both memberships.
     fn check_change(&self, current: &Membership, requested: &Membership) -> Result<(), ChangeRejection> {
         let is_voter = |slot: Slot| current.voters().any(|voter| voter.slot == slot);
         if let Some(lagging) = requested
@@ -124,8 +160,8 @@ impl PeerLiveness<'_> {
             let node = lagging.name.clone();
             return Err(ChangeRejection::Behind { node });
         }
-        self.check_majority(current)?;
-        self.check_majority(requested)
+        self.check_quorum(current)?;
+        self.check_quorum(requested)
     }
 
     fn is_caught_up(&self, slot: Slot) -> bool {
@@ -133,12 +169,12 @@ impl PeerLiveness<'_> {
         caught_up_since.is_some_and(|since| self.now.since(since) >= PROMOTION_MS)
     }
 
-    fn check_majority(&self, membership: &Membership) -> Result<(), ChangeRejection> {
+    fn check_quorum(&self, membership: &Membership) -> Result<(), ChangeRejection> {
         let is_responsive =
             |node: &&Node| node.slot == self.own || self.peers.get(&node.slot).is_some_and(|peer| peer.active);
         let (responsive, unresponsive): (Vec<&Node>, Vec<&Node>) = membership.voters().partition(is_responsive);
         let all = responsive.len().saturating_add(unresponsive.len());
-        let need = majority(all);
+        let need = self.rule.size(all);
         if responsive.len() >= need {
             return Ok(());
         }

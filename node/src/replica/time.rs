@@ -15,6 +15,15 @@ use crate::protocol::peer::PeerFrame;
 /// in milliseconds. See [`Replica::time_for`].
 const UNCONFIRMED_TIME_STEP_MS: u64 = 1_000;
 
+/// Whether a block with these items has a transaction or a membership request.
+pub(super) fn has_expiring_items(items: &Items) -> bool {
+    match items {
+        Items::Transactions(transactions) => !transactions.is_empty(),
+        Items::Membership(record) => matches!(**record, MembershipRecord::Joint { .. }),
+        Items::Votes(_) => false,
+    }
+}
+
 impl Replica {
     /// How this node's clock compares with those of the other voters.
     #[must_use]
@@ -31,6 +40,9 @@ impl Replica {
     /// Records a peer's clock. Only voters count: a learner's wrong clock must not keep a voter from leading.
     pub(super) fn on_peer_clock(&mut self, peer: Slot, time: TimeMs, now: Tick) {
         let membership = self.chain.tip().membership();
+        if self.is_bft() {
+            self.clocks.liars = self.quorum_rule().tolerated(membership.voters().count());
+        }
         let mut voters = membership.voters().chain(&membership.outgoing);
         if voters.any(|voter| voter.slot == peer) {
             self.clocks.record_peer(peer, time, now);
@@ -88,13 +100,8 @@ impl Replica {
     /// is waiting for.
     pub(super) fn time_for(&self, context: &StepContext<'_>, items: &Items) -> TimeMs {
         let time = self.block_time(context);
-        let is_confirmed_by_client = match items {
-            Items::Transactions(transactions) => !transactions.is_empty(),
-            Items::Membership(record) => matches!(**record, MembershipRecord::Joint { .. }),
-            Items::Votes(_) => false,
-        };
         let tip = self.chain.tip();
-        if is_confirmed_by_client || tip.membership().voters().nth(1).is_some() {
+        if has_expiring_items(items) || tip.membership().voters().nth(1).is_some() {
             return time;
         }
         let confirmed_time = self.proposer.awaited_time(time).max(Some(tip.header().time));

@@ -42,10 +42,15 @@ impl ChainTips {
 
     /// Returns the tip at block `id`, if that block is in the local chain at or above the commit height.
     pub(super) fn at(&self, id: BlockId) -> Option<&Arc<ChainTip>> {
+        self.at_height(id.height).filter(|tip| tip.id() == id)
+    }
+
+    /// Like [`Self::at`], by height.
+    pub(super) fn at_height(&self, height: Height) -> Option<&Arc<ChainTip>> {
         let first = self.committed_tip().header().height;
-        let index = usize::try_from(id.height.get().checked_sub(first.get())?).ok()?;
+        let index = usize::try_from(height.get().checked_sub(first.get())?).ok()?;
         let tip = self.below.get(index).unwrap_or(&self.tip);
-        (tip.id() == id).then_some(tip)
+        (tip.id().height == height).then_some(tip)
     }
 
     pub(super) fn push(&mut self, tip: Arc<ChainTip>) {

@@ -84,7 +84,12 @@ impl Replica {
     ) {
         let ExtendedPeerFrame::UpgradeRefused(id, blockers) = frame;
         // A refusal by any other node or on another session is stale: the upgrade has since been forwarded again.
-        if self.leader_session() == Some((from, session)) {
+        // A dishonest leader must not be able to refuse other transactions in this way.
+        let is_upgrade = self
+            .waiting
+            .get(&id)
+            .is_some_and(|pending| may_be_upgrade(pending.transaction.body()));
+        if is_upgrade && self.leader_session() == Some((from, session)) {
             self.refuse_upgrade(id, &blockers, out);
         }
     }
@@ -92,7 +97,7 @@ impl Replica {
     /// Takes the transactions out of the outbox that this node has admitted, but that a leader at level 0 would drop
     /// without a response: approved requests. Their clients get their response from this node.
     pub(super) fn withhold_from_old_leader(&mut self, now: Tick, leader: Slot, out: &mut Vec<Action>) {
-        if self.level_of(leader) != Some(Level::INITIAL) {
+        if self.level_of(leader) != Some(Level::INITIAL) || self.is_bft() {
             return;
         }
         for seq in std::mem::take(&mut self.waiting.outbox) {

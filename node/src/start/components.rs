@@ -40,7 +40,7 @@ use crate::panics::guard_thread;
 use crate::queue::drop_oldest::DropOldestQueue;
 use crate::replica::Replica;
 use crate::storage::corruption::CorruptionReporter;
-use crate::storage::log_writer::LogWriter;
+use crate::storage::log_writer::{LogWriter, PendingLocks};
 use crate::storage::pruner::Pruner;
 use crate::storage::watermark::WatermarkFile;
 use crate::storage::{disk_monitor, executor, scrubber};
@@ -84,7 +84,7 @@ impl Components {
         };
         let publisher = MembershipPublisher::new(local_keys(prepared, identity), committed, peer_membership.clone())
             .with_contacts(&prepared.config.contacts)
-            .with_deny(&prepared.deny);
+            .with_deny(&prepared.deny, prepared.quorum_rule());
         let (events, event_queue) = crossbeam_channel::bounded(EVENT_QUEUE);
         let (admitted, admitted_queue) = crossbeam_channel::bounded(ADMITTED_QUEUE);
         let inbox = Inbox {
@@ -132,9 +132,10 @@ impl Components {
         let node_handles = shared.monitoring_handles(&network, &ingress_gauge, &events);
         shared.spawn_disk_monitors(prepared, &events);
         shared.spawn_history_threads(prepared, node.slot, keys.in_use(), &events);
+        let locks = prepared.genesis.is_bft().then(PendingLocks::default);
         let loop_handles = shared.spawn_workers(
             executor,
-            watermark.file,
+            (watermark.file, locks.clone()),
             evidence,
             &events,
             tip_updates,
@@ -142,7 +143,7 @@ impl Components {
         );
         let replica = Replica::new(startup.beginning).with_timing(prepared.extra.timing);
         let loop_exit = spawn_loop(
-            EventLoop::new(replica.with_governance(governance), clock, loop_handles),
+            EventLoop::new(replica.with_governance(governance), clock, loop_handles).with_locks(locks),
             inbox,
             from_peers,
         );
@@ -468,7 +469,7 @@ impl SharedHandles {
     fn spawn_workers(
         self,
         executor: Executor,
-        watermark: WatermarkFile,
+        (watermark, locks): (WatermarkFile, Option<PendingLocks>),
         evidence_files: EvidenceFiles,
         events: &Sender<LoopEvent>,
         tip_updates: DropOldestQueue<TipUpdate>,
@@ -498,7 +499,9 @@ impl SharedHandles {
             stages: Arc::clone(&stages),
         };
         let writer_events = events.clone();
-        spawn_essential("log-writer", events, move || writer.run(&log_queue, &writer_events));
+        spawn_essential("log-writer", events, move || {
+            writer.run_with(&log_queue, locks.as_ref(), &writer_events);
+        });
         let (executor_corruption, executor_events, executor_status) =
             (corruption.clone(), events.clone(), Arc::clone(&status));
         let executor_stages = Arc::clone(&stages);

@@ -6,6 +6,7 @@
 //! only voter of a valid chain. Until that write, nothing in the node's directory changes. Collecting the signatures is
 //! left to the command line.
 
+use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,12 +16,12 @@ use quipu_client::change_request::RequestFile;
 use quipu_client::protocol::NodeStatus;
 use quipu_client::{Client, ClientSettings, Endpoint, SeedNode};
 use quipu_consensus::message::Watermark;
-use quipu_consensus::quorum;
 use quipu_crypto::id::{BlockId, Height, Slot};
 use quipu_crypto::key::SecretKey;
 use quipu_ledger::block::{Block, Body, Items};
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::membership::{Membership, Node};
+use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::recovery::{RECOVERY_TERM_JUMP, RecoveryRequest, RecoverySummary, SignedRecovery};
 use quipu_ledger::rules::{self, BlockValidationError, ChainTip};
 use quipu_ledger::store::schema::VoteRecord;
@@ -214,7 +215,10 @@ impl Survivor {
     fn check_quorum_lost(&self) -> Result<(), RecoverError> {
         let members = to_configuration(self.tip.membership());
         let is_up = |slot: Slot| slot == self.node.slot || self.others.iter().any(|other| other.is_reachable(slot));
-        if !quorum::is_quorum(&members, is_up) {
+        let rule = QuorumRule::of(self.tip.header().version);
+        let has_quorum =
+            |voters: &BTreeSet<Slot>| voters.iter().filter(|slot| is_up(**slot)).count() >= rule.size(voters.len());
+        if !(has_quorum(&members.voters) && (members.outgoing.is_empty() || has_quorum(&members.outgoing))) {
             return Ok(());
         }
         let voters = members.voters.union(&members.outgoing);

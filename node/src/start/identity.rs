@@ -2,11 +2,13 @@
 //!
 //! The node looks up its incarnation in the memberships of its own chain. It asks its peers if it is not listed there,
 //! because it was added later, or if a key rotation may have completed while it was down. The membership that they
-//! report is trusted only for making connections. The voter set always comes from the chain.
+//! report is trusted only for making connections. The voter set always comes from the chain. On a BFT chain they
+//! must also prove it, or one dishonest peer could keep the node from starting.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quipu_client::{Client, ClientSettings, KnownNetwork};
 use quipu_crypto::id::Height;
 use quipu_crypto::key::SecretKey;
@@ -170,11 +172,33 @@ async fn fetch_membership(prepared: &PreparedNode, trusted: Option<&Block>, key:
         .with_contacts(&prepared.config.contacts)
         .denying(&prepared.deny.keys())
         .without(prepared.incarnation);
+    if !prepared.genesis.is_bft() {
+        return ask_for_membership(network, key, false).await;
+    }
+    // A proof may be out of date, so ask each known node, besides the contacts, and take the newest.
+    let peers = trusted?.membership()?.nodes.iter();
+    let peers = peers.filter(|node| node.incarnation != prepared.incarnation);
+    let sources = peers
+        .map(|node| network.clone().only(&node.name))
+        .chain([network.clone()]);
+    let proven = join_all(sources.map(|source| ask_for_membership(source, key, true))).await;
+    proven.into_iter().flatten().max_by_key(|proven| proven.height)
+}
+
+/// Asks the first node of `network` that responds.
+async fn ask_for_membership(network: KnownNetwork, key: &SecretKey, needs_proof: bool) -> Option<MembershipAt> {
     let client = Client::for_network(network, key, ClientSettings::default()).ok()?;
     let fetch = async {
         let reader = client.reader(REQUEST_TIMEOUT);
         let height = reader.last_block().await.ok()?.block().header().membership;
-        let membership = Arc::new(reader.block(height).await.ok()?.block().membership()?.clone());
+        let recorded = reader.block(height).await.ok()?;
+        if needs_proof {
+            let proven = client.certification(height, REQUEST_TIMEOUT).await.ok()?.in_force;
+            if proven != recorded.block().id() || proven.height != height {
+                return None;
+            }
+        }
+        let membership = Arc::new(recorded.block().membership()?.clone());
         Some(MembershipAt { height, membership })
     };
     let reported = fetch.await;

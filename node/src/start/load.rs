@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use quipu_consensus::bft::{Bft, BftBlock as _, RestoredBft, StandardRules};
 use quipu_consensus::engine::{EngineKind, EngineSettings, RestoredState};
 use quipu_consensus::input::{Entropy, Tick};
 use quipu_consensus::message::Watermark;
@@ -18,14 +19,17 @@ use quipu_crypto::id::{BlockId, Height, Slot, Term};
 use quipu_crypto::merkle::Frontier;
 use quipu_ledger::block::{Block, BlockKind, ExecutionCommitment, Header};
 use quipu_ledger::certificate::Certificate;
+use quipu_ledger::codec::{self, DecodeError};
+use quipu_ledger::limits::MAX_CERTIFICATE_BYTES;
 use quipu_ledger::membership::Node;
 use quipu_ledger::rules::{BlockValidationError, ChainTip};
 use quipu_ledger::store::schema::PeerWatermarkRecord;
 use quipu_ledger::store::{Store, StoreError};
 
 use crate::membership::keyring::Keyring;
+use crate::protocol::bft::to_engine_certificate;
 use crate::protocol::block::{ChainBlock, to_configuration};
-use crate::replica::{BoxedEngine, InitialState};
+use crate::replica::{BoxedEngine, InitialState, NodeSigner};
 
 /// The storage reads that startup needs. Heights above the tip read as `None`.
 #[expect(missing_docs, reason = "as the methods of `Store` of the same names")]
@@ -51,6 +55,9 @@ pub trait StartupStorage {
     fn block(&self, height: Height) -> Result<Option<Block>, Self::Error>;
     fn frontier_to(&self, last: Height) -> Result<Frontier, Self::Error>;
     fn executed_at(&self, height: Height) -> Result<Option<ExecutionCommitment>, Self::Error>;
+    fn lock(&self) -> Result<Option<Vec<u8>>, Self::Error> {
+        Ok(None)
+    }
     /// Whether the error may be transient, such as an I/O failure, as opposed to corrupt data.
     fn may_pass(error: &Self::Error) -> bool;
 }
@@ -100,6 +107,8 @@ pub(super) enum LoadError<E> {
     NoHeader,
     #[error("the log lacks the membership block that its tip refers to")]
     NoMembershipBlock,
+    #[error("the record of the lock is corrupt: {0}")]
+    InvalidLock(DecodeError),
     #[error(transparent)]
     InvalidTip(BlockValidationError),
     #[error("block {height}: {fault}")]
@@ -131,7 +140,8 @@ pub fn read<S: StartupStorage>(
     read_with_engine(EngineKind::Raft, storage, executed, options, now, entropy)
 }
 
-/// Like [`read`], with the given engine. Both engines store the same data, so any store suits either.
+/// Like [`read`], with the given engine. Raft and Paxos store the same data, so their stores suit either. A chain of
+/// format 3 always gets the BFT engine.
 ///
 /// # Errors
 /// A description of the unreadable, corrupt or inconsistent data.
@@ -182,7 +192,30 @@ fn read_state<S: StartupStorage>(
         // A removed node never gets here: the identity check fails first.
         retired: None,
     };
-    let engine: BoxedEngine = if engine == EngineKind::Paxos {
+    let certificate = read_certificate(storage, &tip);
+    let engine: BoxedEngine = if tip.header().is_bft() {
+        let lock = storage
+            .lock()?
+            .map(|bytes| codec::decode(&bytes, MAX_CERTIFICATE_BYTES));
+        let restored = RestoredBft {
+            state: restored,
+            lock: lock.transpose().map_err(LoadError::InvalidLock)?,
+            certificate: certificate.as_ref().map(to_engine_certificate),
+            leader: last_leader(storage, tip.header())?,
+        };
+        let signer = NodeSigner {
+            network: tip.network(),
+            slot: options.node.slot,
+            keys: options.keys.clone(),
+        };
+        Box::new(Bft::new(
+            options.settings,
+            restored,
+            StandardRules,
+            Box::new(signer),
+            now,
+        ))
+    } else if engine == EngineKind::Paxos {
         Box::new(Paxos::new(options.settings, restored, PaxosRules, now, entropy))
     } else {
         Box::new(Raft::new(options.settings, restored, RaftRules, now, entropy))
@@ -193,7 +226,7 @@ fn read_state<S: StartupStorage>(
         keys: options.keys.clone(),
         engine,
         last_transactions: last_transactions(storage, &tip),
-        certificate: read_certificate(storage, &tip),
+        certificate,
         base: Arc::clone(&base),
         executed: read_commitments(storage, base.header().executed.height, executed)?,
         executed_time: header.time,
@@ -206,6 +239,16 @@ fn read_state<S: StartupStorage>(
         cut,
         lacking,
     })
+}
+
+/// The leader of the tip's term. Only a membership block can have none, and its body is never pruned.
+fn last_leader<S: StartupStorage>(storage: &S, tip: &Header) -> Result<Option<Slot>, S::Error> {
+    if tip.kind != BlockKind::Membership {
+        return Ok(Some(tip.proposer));
+    }
+    Ok(storage
+        .block(tip.height)?
+        .and_then(|block| ChainBlock::stored(block).leader()))
 }
 
 /// The stored chain from the last committed block onwards.
@@ -258,10 +301,11 @@ fn recovery_target<S: StartupStorage>(storage: &S, first_corrupt: Option<Height>
     Ok(candidates.max_by_key(|id| (id.term, id.height)))
 }
 
-/// Whether this node is the only voter and the operator has removed the watermark file to accept lost writes.
+/// Whether the operator has removed the watermark file to accept lost writes. That works for a sole voter and on a BFT
+/// chain, where no peer is asked.
 fn has_accepted_loss(options: &LoadOptions<'_>, base: &ChainTip) -> bool {
     let mut voters = base.membership().voters();
-    options.watermark.is_none() && voters.all(|voter| voter.slot == options.node.slot)
+    options.watermark.is_none() && (base.header().is_bft() || voters.all(|voter| voter.slot == options.node.slot))
 }
 
 /// Rebuilds the [`ChainTip`] at `height` from the stored headers.
@@ -412,6 +456,10 @@ impl StartupStorage for Store {
 
     fn executed_at(&self, height: Height) -> Result<Option<ExecutionCommitment>, StoreError> {
         self.executed_at(height)
+    }
+
+    fn lock(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        self.lock()
     }
 
     fn may_pass(error: &StoreError) -> bool {

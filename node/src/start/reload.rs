@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quipu_consensus::engine::EngineKind;
 use quipu_crypto::key::PublicKey;
 
 use crate::api::http::HttpError;
@@ -14,7 +15,7 @@ use crate::config::{self, CONFIG_FILE, ConfigError, ConfigFile, ExtraSections};
 use crate::membership::deny::DenyList;
 use crate::server::credentials::Credentials;
 use crate::server::tls::Certificate;
-use crate::start::{PreparedNode, check_deny};
+use crate::start::{PreparedNode, check_deny, select_engine};
 use crate::telemetry::logging::{LogError, LogFilter};
 
 /// Why a reload changed nothing.
@@ -98,6 +99,7 @@ impl Reloader {
         } = &*self.0;
         let (file, mut extra) = config::read_all(dir)?;
         check_deny(dir, &extra.deny, own_keys)?;
+        extra.engine = select_engine(dir, extra.engine, started.1.engine == EngineKind::Bft)?;
         let config = merge(&started.0, &file).map_err(|error| ConfigError::Invalid {
             path: dir.join(CONFIG_FILE),
             message: error.to_string(),

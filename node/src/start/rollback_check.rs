@@ -4,6 +4,9 @@
 //! because older versions had none and peers also remember what this node acknowledged. If writes were lost, the engine
 //! recovers them from other voters. A sole voter cannot do that, so it refuses to start, and its store is inspected
 //! read-only first.
+//!
+//! On a BFT chain the start counter counts synced writes, and the block is the commit point, because the engine can
+//! lower its tip. Peers remember nothing there.
 
 use std::fs;
 use std::path::Path;
@@ -114,7 +117,13 @@ impl LoadedWatermark {
     /// Opens and reads the watermark file. `starts` is the store's start counter.
     pub(super) fn read(prepared: &PreparedNode, starts: u64) -> Result<Self, StartError> {
         let (file, watermark) = WatermarkFile::open(&prepared.dir, prepared.incarnation)?;
-        if watermark.is_none() && starts > 0 {
+        let is_missing = watermark.is_none() && starts > 0;
+        if is_missing && prepared.genesis.is_bft() {
+            tracing::warn!(
+                "there was no {WATERMARK_FILE} file although the store has been used; creating one. If the store has \
+                 lost writes, this node may contradict what it has signed, and counts as a dishonest voter"
+            );
+        } else if is_missing {
             tracing::warn!(
                 starts,
                 "there was no {WATERMARK_FILE} file although the store has been used; creating one. Only \

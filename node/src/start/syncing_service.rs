@@ -80,7 +80,7 @@ pub(super) fn serve_status(
         next_key_file: PathBuf::new(),
     };
     let publisher = MembershipPublisher::new(local_keys, local_membership.clone(), peer_membership.clone())
-        .with_deny(&prepared.deny);
+        .with_deny(&prepared.deny, prepared.quorum_rule());
     let settings = NetworkSettings::new(prepared.config.listen, node.slot, prepared.genesis.network_id());
     let (events, mut discarded) = mpsc::channel(PEER_QUEUE);
     tokio::spawn(async move { while discarded.recv().await.is_some() {} });

@@ -67,6 +67,10 @@ impl CorruptionReporter {
         Self { store, events, stats }
     }
 
+    pub(super) const fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// Returns the corruption and repair counters.
     #[must_use]
     pub fn stats(&self) -> &CorruptionStats {

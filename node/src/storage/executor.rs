@@ -19,6 +19,7 @@ use crate::inbox::LoopEvent;
 use crate::protocol::block::ChainBlock;
 use crate::replica::{Event, ExecutedBlock};
 use crate::storage::corruption::CorruptionReporter;
+use crate::storage::result_check::ResultCheck;
 use crate::telemetry::latency::PipelineLatencies;
 use crate::telemetry::status::SharedStatus;
 
@@ -42,9 +43,10 @@ pub fn run(
     status: &SharedStatus,
     stages: &PipelineLatencies,
 ) {
+    let mut check = ResultCheck::default();
     for ExecuteRequest { height, block, since } in queue {
         let started = Instant::now();
-        let event = match execute(&mut executor, (corruption, status), height, block) {
+        let event = match execute(&mut executor, &mut check, (corruption, status), height, block) {
             Ok(block) => {
                 status.set_executed(block.id.height, block.time);
                 status.count_results(&block.results);
@@ -57,7 +59,7 @@ pub fn run(
                     since: Instant::now(),
                 }
             }
-            Err(error) => LoopEvent::Broken(format!("block {height} could not be executed: {error}")),
+            Err(reason) => LoopEvent::Broken(reason),
         };
         let has_failed = matches!(event, LoopEvent::Broken(_));
         if events.send(event).is_err() || has_failed {
@@ -66,17 +68,27 @@ pub fn run(
     }
 }
 
+/// Executes one block, or returns why the node must halt.
 fn execute(
     executor: &mut Executor,
+    check: &mut ResultCheck,
     (corruption, status): (&CorruptionReporter, &SharedStatus),
     height: Height,
     block: Option<Block>,
-) -> Result<ExecutedBlock, StoreError> {
+) -> Result<ExecutedBlock, String> {
+    let failed = |error: StoreError| format!("block {height} could not be executed: {error}");
     let block = match block {
         Some(block) => block,
-        None => corruption.wait_for(height)?,
+        None => corruption.wait_for(height).map_err(failed)?,
     };
-    let output = executor.execute(&block)?;
+    if let Some(reason) = check
+        .find_divergence(corruption.store(), block.header())
+        .map_err(failed)?
+    {
+        return Err(reason);
+    }
+    let output = executor.execute(&block).map_err(failed)?;
+    check.record(output.executed);
     status.cache_block(&block, &output.results);
     Ok(ExecutedBlock {
         id: block.id(),

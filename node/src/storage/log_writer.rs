@@ -3,8 +3,9 @@
 //!
 //! Invariants: completions are reported in the order of the writes. After a failed write, nothing more is written (P9
 //! in `docs/consensus.md`). The watermark is written after the batch that it describes, and before that batch is
-//! reported durable.
+//! reported durable. A lock of the BFT engine is stored in the batch of its write.
 
+use std::collections::VecDeque;
 use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,9 +13,11 @@ use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
+use parking_lot::Mutex;
 use quipu_consensus::input::PersistSeq;
 use quipu_consensus::message::Watermark;
 use quipu_consensus::output::LogOperation;
+use quipu_crypto::id::Term;
 use quipu_ledger::certificate::Certificate;
 use quipu_ledger::store::StoreError;
 use quipu_ledger::store::schema::{PeerWatermarkRecord, SignedRecord, VoteRecord};
@@ -54,6 +57,47 @@ pub struct LogWriteRequest {
     pub transactions: u64,
     /// When the write was queued.
     pub since: Instant,
+}
+
+/// The BFT engine's encoded locks on their way to the log writer. [`LogTask`] cannot carry them, because applications
+/// match on its variants. Clones share the queue.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PendingLocks(Arc<Mutex<VecDeque<EncodedLock>>>);
+
+type EncodedLock = (PersistSeq, Vec<u8>);
+
+impl PendingLocks {
+    /// Adds a lock to the write `seq`, which the caller must queue only afterwards.
+    pub(crate) fn push(&self, seq: PersistSeq, lock: Vec<u8>) {
+        self.0.lock().push_back((seq, lock));
+    }
+
+    /// Removes the locks of the writes up to `last`, and returns the newest.
+    fn take(&self, last: PersistSeq) -> Option<Vec<u8>> {
+        let mut locks = self.0.lock();
+        let due = iter::from_fn(|| locks.pop_front_if(|(seq, _)| *seq <= last));
+        due.last().map(|(_, lock)| lock)
+    }
+}
+
+/// Decides when the watermark file is fsynced.
+struct WatermarkSync {
+    /// Set on a BFT chain. No peer is asked what the node has signed, so only the file knows in which terms it has.
+    is_per_term: bool,
+    /// The time and the term of the last fsync.
+    last: (Instant, Option<Term>),
+}
+
+impl WatermarkSync {
+    /// Returns whether the caller must fsync the watermark of `term` that it has just written.
+    fn take_due(&mut self, term: Term) -> bool {
+        let is_old = self.last.0.elapsed() >= Duration::from_millis(WATERMARK_SYNC_MS);
+        let is_due = is_old || (self.is_per_term && self.last.1 != Some(term));
+        if is_due {
+            self.last = (Instant::now(), Some(term));
+        }
+        is_due
+    }
 }
 
 /// The state of the log writer thread.
@@ -100,8 +144,21 @@ impl GroupCommit {
 
 impl LogWriter {
     /// Runs the thread until the queue is closed or a write fails.
-    pub fn run(mut self, queue: &Receiver<LogTask>, events: &Sender<LoopEvent>) {
-        let mut watermark_synced_at = Instant::now();
+    pub fn run(self, queue: &Receiver<LogTask>, events: &Sender<LoopEvent>) {
+        self.run_with(queue, None, events);
+    }
+
+    /// Like [`Self::run`]. A node of a BFT chain passes its `locks`.
+    pub(crate) fn run_with(
+        mut self,
+        queue: &Receiver<LogTask>,
+        locks: Option<&PendingLocks>,
+        events: &Sender<LoopEvent>,
+    ) {
+        let mut watermark_sync = WatermarkSync {
+            is_per_term: locks.is_some(),
+            last: (Instant::now(), None),
+        };
         while let Ok(first) = queue.recv() {
             let mut writes = Vec::new();
             // Store every certificate, not only the newest. If certificates are too far apart, the headers between them
@@ -116,7 +173,9 @@ impl LogWriter {
             let started = Instant::now();
             let count = self.record_queue_times(&writes, started);
             let seqs: Vec<PersistSeq> = writes.iter().map(|write| write.seq).collect();
-            let written = self.write(GroupCommit::from_tasks(writes, certificates), &mut watermark_synced_at);
+            let lock = seqs.last().and_then(|last| locks?.take(*last));
+            let batch = GroupCommit::from_tasks(writes, certificates);
+            let written = self.write(batch, lock.as_deref(), &mut watermark_sync);
             self.stages.log.record_batch(started, count);
             if let Err(error) = &written {
                 tracing::error!(%error, "log write failed; stopping the node");
@@ -146,9 +205,14 @@ impl LogWriter {
     }
 
     /// Writes the batch to the store, and then its watermark to the watermark file.
-    fn write(&mut self, batch: GroupCommit, watermark_synced_at: &mut Instant) -> Result<(), WriteError> {
+    fn write(
+        &mut self,
+        batch: GroupCommit,
+        lock: Option<&[u8]>,
+        watermark_sync: &mut WatermarkSync,
+    ) -> Result<(), WriteError> {
         let GroupCommit { log, sync, watermark } = batch;
-        self.store.write_log(&log, sync)?;
+        self.store.write_log_with_lock(&log, lock, sync)?;
         for change in &log {
             if let LogChange::Restore(block) = change {
                 self.damages.stats().repaired.fetch_add(1, Ordering::Relaxed);
@@ -157,8 +221,7 @@ impl LogWriter {
         }
         if let Some(watermark) = watermark {
             self.watermark.write(&watermark).map_err(WriteError::Watermark)?;
-            if watermark_synced_at.elapsed() >= Duration::from_millis(WATERMARK_SYNC_MS) {
-                *watermark_synced_at = Instant::now();
+            if watermark_sync.take_due(watermark.vote) {
                 self.watermark.sync().map_err(WriteError::Watermark)?;
             }
         }
@@ -220,7 +283,7 @@ pub fn to_log_changes(operation: LogOperation<ChainBlock>) -> Vec<LogChange> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_crypto::id::{Height, Term};
+    use quipu_crypto::id::Height;
 
     use super::*;
     use crate::sync::peer_set::tests::chain::Chain;
@@ -236,18 +299,22 @@ mod tests {
         }
     }
 
+    fn writer(store: &Store, dir: &std::path::Path, events: &Sender<LoopEvent>) -> LogWriter {
+        LogWriter {
+            store: store.clone(),
+            watermark: WatermarkFile::open(dir, store.incarnation()).unwrap().0,
+            damages: CorruptionReporter::new(store.clone(), events.clone()),
+            stages: Arc::default(),
+        }
+    }
+
     /// On a slow disk, thousands of blocks can be certified while one batch is being written.
     #[test]
     fn every_certificate_that_waits_for_the_disk_is_kept() {
         let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
         let store = chain.begun(&dir.path().join("data"), Height(9));
         let (events, _heard) = crossbeam_channel::unbounded();
-        let writer = LogWriter {
-            store: store.clone(),
-            watermark: WatermarkFile::open(dir.path(), store.incarnation()).unwrap().0,
-            damages: CorruptionReporter::new(store.clone(), events.clone()),
-            stages: Arc::default(),
-        };
+        let writer = writer(&store, dir.path(), &events);
         let (tasks, queue) = std::sync::mpsc::channel();
         let heights = || (1..=9).map(Height);
         for height in heights() {
@@ -260,6 +327,31 @@ mod tests {
             .filter(|height| store.certificate(*height).unwrap().is_none())
             .collect();
         assert_eq!(lost, []);
+    }
+
+    #[test]
+    fn a_lock_is_stored_with_its_own_write_and_no_earlier() {
+        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let (store, locks) = (&chain.store, PendingLocks::default());
+        for seq in [2, 3, 5] {
+            locks.push(PersistSeq(seq.into()), vec![seq]);
+        }
+        for (seqs, stored) in [(1..=1, None), (2..=4, Some(3)), (5..=5, Some(5)), (6..=6, Some(5))] {
+            let ((tasks, queue), (events, _heard)) = (std::sync::mpsc::channel(), crossbeam_channel::unbounded());
+            seqs.for_each(move |seq| tasks.send(LogTask::Write(write(seq, Vec::new(), true))).unwrap());
+            writer(store, dir.path(), &events).run_with(&queue, Some(&locks), &events);
+            assert_eq!(store.lock().unwrap(), stored.map(|seq| vec![seq]));
+        }
+    }
+
+    #[test]
+    fn only_a_bft_node_syncs_the_watermark_in_each_term() {
+        let synced = |is_per_term| {
+            let last = (Instant::now(), None);
+            let mut sync = WatermarkSync { is_per_term, last };
+            [1, 1, 2].map(|term| sync.take_due(Term(term)))
+        };
+        assert_eq!((synced(true), synced(false)), ([true, false, true], [false; 3]));
     }
 
     #[test]

@@ -4,7 +4,8 @@
 //!
 //! Invariants: whatever the file records was already durable in the store. The file has two slots that are written
 //! alternately, so one is always intact. Each update is a single positioned write and is fsynced only occasionally, so
-//! a power cut may lose the newest updates; the peers' records of this node cover that case.
+//! a power cut may lose the newest updates; the peers' records of this node cover that case. On a BFT chain peers
+//! keep no such records, so the file is also fsynced whenever the term changes.
 //!
 //! The byte format is in `ledger/FORMAT.md`, section 10.
 
@@ -46,7 +47,7 @@ pub enum WatermarkError {
     #[error(
         "{} is corrupt in both of its slots, so this node has lost its record of what it acknowledged. \
              Check the disk first. Then restore the file, or remove it: the node then relies on the other \
-             nodes' records of what it acknowledged",
+             nodes' records of what it acknowledged or, on a BFT chain, on its store alone",
         path.display()
     )]
     Damaged {

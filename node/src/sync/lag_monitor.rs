@@ -202,7 +202,7 @@ fn measure_lag<O: SyncEnvironment>(
     leader: Option<Slot>,
 ) -> Result<Lag, StateSyncError> {
     let (tip, heights) = (store.tip().height, peers.reported_heights());
-    let newest = match heights.values().copied().max() {
+    let newest = match peers.highest_credible(&heights) {
         Some(newest) if newest > tip => newest,
         None if leader.is_none() => return Ok(Lag::Isolated),
         _ => return Ok(Lag::None),
@@ -335,6 +335,28 @@ mod tests {
         assert!(chain.store.prune(Height::MAX).unwrap() > Height(21));
         assert!(lost(&[3]) && lost(&[2, 3]));
         assert!(!lost(&[]), "who leads next may have it");
+    }
+
+    #[test]
+    fn on_a_bft_chain_no_single_peer_causes_or_prevents_a_snapshot() {
+        let (chain, dir) = (Chain::new(), tempfile::tempdir().unwrap());
+        let own = chain.begun(&dir.path().join("data"), Height(20));
+        let next = chain.store.backfill_blocks(Height(21), Height(21), 1).unwrap();
+        assert!(chain.store.prune(Height::MAX).unwrap() > Height(21));
+        let needs = |peers| {
+            let mut world = World::new(&chain.store, dir.path(), peers);
+            world.leaders = vec![Slot(2)];
+            needs_snapshot(&own, &mut world.suppliers().with_engine(EngineKind::Bft), 1_000_000)
+        };
+        assert!(!needs(vec![honest(), offering(&next), offering(&next)]));
+        assert!(needs(vec![offering(&next), honest(), honest()]));
+
+        let world = World::new(&chain.store, dir.path(), vec![honest(), honest(), honest()]);
+        let peers = world.suppliers().with_engine(EngineKind::Bft);
+        let believed = |heights: &[u64]| peers.highest_credible(&(2..).map(Slot).zip(heights).collect()).copied();
+        assert_eq!(believed(&[999, 50, 49, 999]), Some(50), "the last is a learner");
+        assert_eq!(believed(&[0, 50, 49]), Some(49));
+        assert_eq!(believed(&[50]), Some(50));
     }
 
     #[test]

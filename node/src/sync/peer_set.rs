@@ -18,6 +18,7 @@ use quipu_consensus::engine::EngineKind;
 use quipu_crypto::id::{Height, Slot};
 use quipu_crypto::key::{PublicKey, SecretKey};
 use quipu_ledger::membership::Membership;
+use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::snapshot::{CertifiedTip, InvalidSyncData, StateSyncError};
 use quipu_ledger::store::Store;
 use quipu_ledger::sync::BackfillBlock;
@@ -59,6 +60,8 @@ pub struct SyncPeers<O = NetworkEnvironment> {
     refused_by: BTreeSet<Slot>,
     /// This node's engine, which determines the peers that it can get blocks from.
     engine: EngineKind,
+    /// The voters, which may include this node.
+    voters: BTreeSet<Slot>,
 }
 
 impl SyncPeers {
@@ -80,10 +83,11 @@ impl SyncPeers {
     ) -> Result<Self, ClientError> {
         let nodes = membership.nodes.iter().filter(|node| node.slot != local_slot);
         let peers: Vec<Endpoint> = nodes.map(Endpoint::from).collect();
-        Ok(Self::with_environment(
-            peers.clone(),
-            NetworkEnvironment::new(peers, contacts, (deny.clone(), membership.clone()), key)?,
-        ))
+        let environment = NetworkEnvironment::new(peers.clone(), contacts, (deny.clone(), membership.clone()), key)?;
+        Ok(Self {
+            voters: membership.voters().map(|voter| voter.slot).collect(),
+            ..Self::with_environment(peers, environment)
+        })
     }
 }
 
@@ -100,6 +104,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
             was_block_lacking: false,
             refused_by: BTreeSet::new(),
             engine: EngineKind::Raft,
+            voters: BTreeSet::new(),
         }
     }
 
@@ -115,10 +120,24 @@ impl<O: SyncEnvironment> SyncPeers<O> {
         &self.environment
     }
 
-    /// The highest executed height that any peer reports, unverified. `None` if no peer responds.
+    /// The highest executed height that any peer reports, or on a BFT chain an honest one. It is not verified. `None` if
+    /// no peer responds.
     #[must_use]
     pub fn highest_reported_height(&self) -> Option<Height> {
-        self.reported_heights().into_values().max()
+        self.highest_credible(&self.reported_heights())
+    }
+
+    /// The highest of the peers' `claims` that this node believes. On a BFT chain, `f + 1` voters must claim at least
+    /// that much. If fewer have answered, all of them must: a node that is far behind may know few current voters.
+    pub(crate) fn highest_credible<T: Copy + Ord>(&self, claims: &BTreeMap<Slot, T>) -> Option<T> {
+        if self.engine != EngineKind::Bft {
+            return claims.values().copied().max();
+        }
+        let mut of_voters = Vec::from_iter(self.voters.iter().filter_map(|voter| claims.get(voter)));
+        of_voters.sort_unstable();
+        let dishonest = QuorumRule::Byzantine.tolerated(self.voters.len());
+        let credible = of_voters.iter().nth_back(dishonest).or(of_voters.first());
+        credible.copied().or_else(|| claims.values().min()).copied()
     }
 
     /// The executed height that each responding peer reports, unverified.
@@ -177,7 +196,7 @@ impl<O: SyncEnvironment> SyncPeers<O> {
 
     /// Whether the peers from which the engine would get the block at `height` report that they lack it. If a peer
     /// claims to be the leader, only that peer counts. Otherwise a Raft node waits for a leader, and a Paxos node can
-    /// download from any peer that has executed the block.
+    /// download from any peer that has executed the block. A BFT node believes only several voters together.
     #[must_use]
     pub fn is_pruned(&self, height: Height) -> bool {
         let statuses = self.statuses();
@@ -193,6 +212,11 @@ impl<O: SyncEnvironment> SyncPeers<O> {
                 .into_iter()
         };
         let lacks = |response: Option<ResponseBody>| lacks_block(response.as_ref());
+        if self.engine == EngineKind::Bft {
+            let all = select(&|_, _| true);
+            let claims = all.iter().copied().zip(ask(&all).map(lacks)).collect();
+            return self.highest_credible(&claims) == Some(true);
+        }
         let leaders = select(&|slot, status| status.leader == Some(slot));
         if self.engine == EngineKind::Raft || !leaders.is_empty() {
             return ask(&leaders).any(lacks);

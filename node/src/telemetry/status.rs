@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quipu_client::protocol::{LinkTable, NodeLinks, NodeStatus, OrderingEngine};
-use quipu_consensus::engine::{EngineKind, Role};
+use quipu_consensus::engine::{BftStatus, EngineKind, Role};
 use quipu_crypto::id::{Height, Slot, TimeMs};
 use quipu_ledger::block::Block;
 use quipu_ledger::governance::Level;
@@ -43,6 +43,8 @@ pub struct SharedStatus {
     peer_levels: Mutex<Vec<(Slot, Level)>>,
     /// The engines and links of this node and of the nodes that it knows about.
     links: Mutex<LinkTable>,
+    /// The counters of the BFT engine, if the node runs it.
+    pub(crate) bft: Mutex<Option<BftStatus>>,
     /// Set at startup if the node has an archive.
     pub(crate) archive: OnceLock<Arc<ArchiveStats>>,
 }
@@ -67,6 +69,7 @@ impl SharedStatus {
             leader_changes: AtomicU64::new(0),
             peer_levels: Mutex::default(),
             links: Mutex::default(),
+            bft: Mutex::default(),
             archive: OnceLock::new(),
         }
     }
@@ -257,10 +260,10 @@ impl SharedStatus {
 
 /// The engine as the client protocol names it. That crate does not depend on the engines.
 pub(crate) fn reported_engine(engine: EngineKind) -> OrderingEngine {
-    if engine == EngineKind::Paxos {
-        OrderingEngine::Paxos
-    } else {
-        OrderingEngine::Raft
+    match engine {
+        EngineKind::Paxos => OrderingEngine::Paxos,
+        EngineKind::Bft => OrderingEngine::Bft,
+        _ => OrderingEngine::Raft,
     }
 }
 

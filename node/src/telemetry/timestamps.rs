@@ -66,8 +66,13 @@ impl InFlightTimestamps {
 
     /// Records the arrival of the blocks in a validated peer message.
     pub fn heard(&mut self, message: &Message<ChainBlock>, now: Instant) {
-        let Message::Append(append) = message else { return };
-        for block in &append.blocks {
+        if let Message::Append(append) = message {
+            self.heard_blocks(&append.blocks, now);
+        }
+    }
+
+    pub(crate) fn heard_blocks(&mut self, blocks: &[ChainBlock], now: Instant) {
+        for block in blocks {
             self.heard.push_back((block.id().height, now));
         }
         while self.heard.len() > MAX_BLOCKS {

@@ -194,6 +194,10 @@ impl AncestorLookup<'_> {
 }
 
 impl Ancestors for AncestorLookup<'_> {
+    fn is_verified(&self, certificate: &Certificate) -> bool {
+        self.validator.last_certificate.as_ref() == Some(certificate)
+    }
+
     fn header(&self, height: Height) -> Option<(Hash, Header)> {
         let from_tip = |tip: &ChainTip| (tip.id().hash, tip.header().clone());
         self.record_if_missing(height, self.find(height, from_tip, |stored| stored.header(height)))

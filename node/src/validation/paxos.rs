@@ -20,7 +20,7 @@ impl MessageValidator {
     }
 
     /// Validates a frame of version 3. `stored` is the chain in the store. Returns `None`, without decoding any block,
-    /// if this node's engine would ignore the frame.
+    /// if this node's engine would ignore the frame. A BFT chain needs [`Self::validate_v3_from`].
     ///
     /// # Errors
     /// Fails if the frame is one that no honest node sends.
@@ -30,7 +30,7 @@ impl MessageValidator {
         frame: PeerFrameV3,
     ) -> Result<Option<PeerFrameV3<ChainBlock>>, ValidationError> {
         match frame {
-            PeerFrameV3::Links(_) => Ok(None),
+            PeerFrameV3::Links(_) | PeerFrameV3::Bft(_) => Ok(None),
             PeerFrameV3::Paxos(_) if self.engine != EngineKind::Paxos => Ok(None),
             PeerFrameV3::Paxos(message) => {
                 let message = message.map_suffix(|suffix| self.validate_suffix(stored, suffix))?;

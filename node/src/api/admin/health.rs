@@ -2,14 +2,14 @@
 //!
 //! A node is *alive* if its event loop is making progress; if not, it needs a restart. It is *ready* if it can serve
 //! clients. A starting node is alive but not ready. Readiness measures lag with a linearizable read: within
-//! [`MAX_READY_LAG`], the node must execute everything that the leader had committed at the time of the check. The
+//! [`MAX_READY_LAG`], the node must execute everything that the network had committed at the time of the check. The
 //! result is cached for `READINESS_CACHE_TTL`, so frequent probes do not load the leader.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::Sender;
-use quipu_client::protocol::NodeStatus;
+use quipu_client::protocol::{NodeStatus, OrderingEngine};
 use quipu_ledger::governance::Level;
 use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
 use quipu_ledger::store::schema::RUNS_FORMAT_VERSION;
@@ -220,7 +220,7 @@ impl Health {
         {
             return result.clone();
         }
-        let result = check_lag(&running.events).await;
+        let result = check_lag(&running.events, running.status.engine()).await;
         *cached = Some((Instant::now(), result.clone()));
         result
     }
@@ -247,8 +247,8 @@ fn check_status(status: &NodeStatus) -> Result<(), FailedCheck> {
     Ok(())
 }
 
-/// Checks that the node executes up to the leader's current commit height within [`MAX_READY_LAG`].
-async fn check_lag(events: &Sender<LoopEvent>) -> Result<(), FailedCheck> {
+/// Checks that the node executes up to the network's commit height within [`MAX_READY_LAG`].
+async fn check_lag(events: &Sender<LoopEvent>, engine: OrderingEngine) -> Result<(), FailedCheck> {
     let (sender, receiver) = oneshot::channel();
     if events.try_send(LoopEvent::Read(sender)).is_err() {
         return Err(FailedCheck::new(
@@ -258,6 +258,10 @@ async fn check_lag(events: &Sender<LoopEvent>) -> Result<(), FailedCheck> {
     }
     match tokio::time::timeout(MAX_READY_LAG, receiver).await {
         Ok(Ok(true)) => Ok(()),
+        Ok(Ok(false)) if engine == OrderingEngine::Bft => Err(FailedCheck::new(
+            "leader",
+            "no quorum of voters confirmed this node's commit height",
+        )),
         Ok(Ok(false)) => Err(FailedCheck::new(
             "leader",
             "the leader did not confirm its commit height",

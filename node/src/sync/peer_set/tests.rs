@@ -73,7 +73,10 @@ impl<'w> World<'w> {
             address: String::new(),
             key: key(number).public(),
         });
-        SyncPeers::with_environment(peers.collect(), self)
+        SyncPeers {
+            voters: (1..).map(Slot).take(self.peers.len() + 1).collect(),
+            ..SyncPeers::with_environment(peers.collect(), self)
+        }
     }
 
     fn supply(&self, slot: Slot, wanted: &SyncRequest) -> ResponseBody {

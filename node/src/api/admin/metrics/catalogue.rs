@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering;
 
 use quipu_client::protocol::NodeStatus;
 use quipu_client::protocol::metrics::StageLatencySample;
+use quipu_consensus::engine::BftStatus;
 use quipu_ledger::governance::Level;
+use quipu_ledger::membership::Membership;
 use quipu_ledger::shard::ShardRecord;
 use quipu_ledger::store::{StoreStats, TaskStatus};
 
@@ -36,7 +38,7 @@ pub const CATALOGUE: &[Metric] = &[
     .labelled(&["node", "slot", "network"]),
     gauge(
         "quipu_engine_info",
-        "Always 1; the label gives the engine that the node runs: raft or paxos.",
+        "Always 1; the label gives the engine that the node runs: raft, paxos or bft.",
         |scrape| by_label(scrape.node.iter().map(|node| (node.engine.name(), 1_u64))),
     )
     .labelled(&["engine"]),
@@ -111,6 +113,35 @@ pub const CATALOGUE: &[Metric] = &[
         "Leader changes seen by this node, including changes to having no leader.",
         |scrape| node(scrape, |node| node.leader_changes),
     ),
+    gauge(
+        "quipu_bft_timeout_doublings",
+        "BFT only: how often the timeouts for stalls and rotation are doubled, because blocks commit too slowly; 0 to 4.",
+        |scrape| bft(scrape, |status, _| one(u64::from(status.backoff))),
+    ),
+    counter(
+        "quipu_bft_terms_ended_total",
+        "BFT only: ended terms, by the node that asked first and its reason: no_leader, step_down, silence, stall or rotation.",
+        |scrape| {
+            bft(scrape, |status, members| {
+                let samples = status.ended_terms.iter().filter_map(|((reason, slot), count)| {
+                    Some(with_labels([reason.name(), &members.node(*slot)?.name], *count))
+                });
+                samples.collect()
+            })
+        },
+    )
+    .labelled(&["reason", "asked_by"]),
+    counter(
+        "quipu_bft_missing_signatures_total",
+        "BFT only: blocks that this node committed as leader while the voter's signatures lagged by more than eight blocks.",
+        |scrape| {
+            bft(scrape, |status, members| {
+                let missing = |slot| status.missing_signatures.get(slot).copied().unwrap_or(0);
+                by_label(members.voters().map(|voter| (&voter.name, missing(&voter.slot))))
+            })
+        },
+    )
+    .labelled(&["voter"]),
     gauge(
         "quipu_queue_transactions",
         "Waiting transactions, by queue: door (the ingress queue), replica (awaiting a block or their result).",
@@ -498,6 +529,11 @@ fn node<V: Into<MetricValue>>(scrape: &Scrape, read: impl Fn(&NodeScrape) -> V) 
 
 fn status<V: Into<MetricValue>>(scrape: &Scrape, read: impl Fn(&NodeStatus) -> V) -> Vec<MetricSample> {
     node(scrape, |node| read(&node.status))
+}
+
+fn bft(scrape: &Scrape, read: impl Fn(&BftStatus, &Membership) -> Vec<MetricSample>) -> Vec<MetricSample> {
+    let samples = |node: &NodeScrape| Some(read(node.bft.as_ref()?, &node.members));
+    scrape.node.as_ref().and_then(samples).unwrap_or_default()
 }
 
 fn store<V: Into<MetricValue>>(scrape: &Scrape, read: impl Fn(StoreStats) -> V) -> Vec<MetricSample> {

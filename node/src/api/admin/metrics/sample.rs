@@ -7,8 +7,10 @@ use std::time::Duration;
 use procfs::process::Process;
 use quipu_client::protocol::metrics::{ProcessUsage, StageLatencySample};
 use quipu_client::protocol::{NodeStatus, OrderingEngine};
+use quipu_consensus::engine::BftStatus;
 use quipu_crypto::id::Slot;
 use quipu_ledger::governance::Level;
+use quipu_ledger::membership::Membership;
 use quipu_ledger::store::{StoreStats, TaskStatus};
 
 use super::linked::LinkedScrape;
@@ -41,6 +43,8 @@ pub(super) struct NodeScrape {
     /// The numbers of applied and of failed transactions.
     pub(super) results: (u64, u64),
     pub(super) leader_changes: u64,
+    pub(super) bft: Option<BftStatus>,
+    pub(super) members: Arc<Membership>,
     pub(super) stages: Vec<StageLatencySample>,
     /// The number of verified signatures, and the time spent verifying them.
     pub(super) signatures: (u64, Duration),
@@ -122,6 +126,7 @@ impl Scrape {
                     chain_ahead_ms: running.status.chain_ahead_ms(),
                     results: running.status.results(),
                     leader_changes: running.status.leader_changes(),
+                    bft: running.status.bft.lock().clone(),
                     stages: running.stages.read().as_slice().to_vec(),
                     signatures: running.verified.spent(),
                     ingress: running.door.now(),
@@ -133,6 +138,7 @@ impl Scrape {
                     archive: ArchiveScrape::now(running, &status),
                     linked: LinkedScrape::now(running).ok(),
                     status,
+                    members,
                 }
             }),
         }

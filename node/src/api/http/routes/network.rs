@@ -43,7 +43,7 @@ pub(in crate::api::http) struct NetworkView {
     /// The network id, which is the hash of its genesis.
     network: Digest,
     name: String,
-    /// The engine of the responding node: `raft` or `paxos`. `/v1/nodes` has that of each node.
+    /// The engine of the responding node: `raft`, `paxos` or `bft`. `/v1/nodes` has that of each node.
     engine: &'static str,
     /// The chain's protocol level.
     level: Number,
@@ -132,7 +132,7 @@ pub struct StatusView {
     slot: Number,
     /// `leader`, `follower`, `candidate`, `learner`, `waiting` or `recovering`; `unreachable` if it did not respond.
     role: String,
-    /// `raft` or `paxos`; null if unknown.
+    /// `raft`, `paxos` or `bft`; null if unknown.
     engine: Option<&'static str>,
     /// The names of the nodes to which this node's link has worked in both directions within the last few seconds;
     /// null if unknown.

@@ -1,0 +1,218 @@
+//! The replica's side of the BFT engine: signing for it, carrying out its outputs, and checking the blocks that no
+//! certificate covers. See `docs/bft.md`.
+
+use quipu_consensus::bft::{BftBlock as _, Signer};
+use quipu_consensus::bft_message::{BftMessage, Phase, QuorumCertificate, Signed, Status, VoterSignature};
+use quipu_consensus::block::Block as _;
+use quipu_consensus::engine::{BftStatus, UncheckedBlock};
+use quipu_consensus::input::{BftInput, PersistSeq, SessionId};
+use quipu_consensus::message::VoteSignature;
+use quipu_consensus::output::BftOutput;
+use quipu_crypto::id::{BlockId, NetworkId, Slot, Term};
+use quipu_ledger::evidence::SignedHeader;
+use quipu_ledger::governance::Level;
+use quipu_ledger::limits::MAX_TIME_AHEAD_MS;
+use quipu_ledger::quorum::QuorumRule;
+use quipu_ledger::vote::{EngineId, VoteStatement};
+
+use super::time::has_expiring_items;
+use super::{Action, Replica, StepContext};
+use crate::membership::keyring::Keyring;
+use crate::protocol::bft::{phase_digest, to_signature_entries, to_voter_signatures};
+use crate::protocol::block::{ChainBlock, bft_to_wire};
+use crate::protocol::peer_v3::PeerFrameV3;
+use crate::validation::CommitSignature;
+
+/// How far a block with transactions or a membership request may be behind this node's clock, in milliseconds. It keeps
+/// a leader from reviving what expired long ago.
+const MAX_TIME_BEHIND_MS: u64 = 30_000;
+
+/// Signs for the engine with the node's keys.
+pub(crate) struct NodeSigner {
+    pub(crate) network: NetworkId,
+    pub(crate) slot: Slot,
+    pub(crate) keys: Keyring,
+}
+
+impl Signer<ChainBlock> for NodeSigner {
+    fn sign_block(&self, phase: Phase, block: &ChainBlock) -> Vec<VoterSignature> {
+        let Some(tip) = block
+            .tip()
+            .filter(|tip| self.keys.has_all_keys(self.slot, tip.membership()))
+        else {
+            return Vec::new();
+        };
+        let digest = phase_digest(phase, &CommitSignature::statement(tip));
+        to_voter_signatures(&self.keys.sign(self.slot, tip.membership(), &digest))
+    }
+
+    fn sign_vote(&self, term: Term, candidate: Slot, last: BlockId) -> VoteSignature {
+        let statement = VoteStatement {
+            network: self.network,
+            engine: EngineId::Raft,
+            term,
+            candidate,
+            voter: self.slot,
+            last,
+        };
+        VoteSignature(quipu_ledger::codec::encode(
+            &self.keys.sign_all(self.slot, &statement.hash()),
+        ))
+    }
+}
+
+/// The outcome of a block's checks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Pass,
+    /// This node has computed other results.
+    WrongResults,
+    /// The block names results beyond its certificate, or upgrades to a level that this node lacks.
+    Refuse,
+}
+
+impl Replica {
+    /// Removes and returns the locks to store. Call it before performing the actions, and write each lock atomically with
+    /// the [`Action::Persist`] of its number.
+    pub fn take_locks(&mut self) -> Vec<(PersistSeq, QuorumCertificate)> {
+        std::mem::take(&mut self.locks)
+    }
+
+    /// Returns the counters of the BFT engine, if this node runs it.
+    #[must_use]
+    pub fn bft_status(&self) -> Option<&BftStatus> {
+        self.engine.bft_status()
+    }
+
+    pub(super) fn is_bft(&self) -> bool {
+        self.chain.tip().header().is_bft()
+    }
+
+    pub(super) fn quorum_rule(&self) -> QuorumRule {
+        QuorumRule::of(self.chain.tip().header().version)
+    }
+
+    pub(super) fn on_bft_message(
+        &mut self,
+        context: &mut StepContext<'_>,
+        from: Slot,
+        session: SessionId,
+        message: BftMessage<ChainBlock>,
+        out: &mut Vec<Action>,
+    ) {
+        if let BftMessage::Status(Status { executed, .. }) | BftMessage::Signed(Signed { executed, .. }) = &message {
+            self.execution_quorum.record_report(from, *executed);
+        }
+        self.step_bft(context, BftInput::Receive { from, session, message }, out);
+        self.check_proposals(context, out);
+    }
+
+    /// Like [`Self::step_engine`], for an input of the BFT engine.
+    pub(super) fn step_bft(
+        &mut self,
+        context: &mut StepContext<'_>,
+        input: BftInput<ChainBlock>,
+        out: &mut Vec<Action>,
+    ) {
+        self.drain_engine_inputs(context, out);
+        let mut outputs = Vec::new();
+        self.engine.receive_bft(context.now, input, &mut outputs);
+        self.on_engine_outputs(context, outputs, out);
+        self.drain_engine_inputs(context, out);
+    }
+
+    /// These follow the step's other actions, so the validator learns a proposed block before its signatures can arrive.
+    pub(super) fn perform_bft_outputs(&mut self, out: &mut Vec<Action>) {
+        for output in self.engine.take_bft_outputs() {
+            match output {
+                BftOutput::Send {
+                    to,
+                    session,
+                    class,
+                    message,
+                } => {
+                    if matches!(message, BftMessage::Fetch(_)) {
+                        // The validator may need this tip for the response, and may have evicted it.
+                        out.push(Action::Recall(self.chain.committed_tip().clone()));
+                    }
+                    let frame = PeerFrameV3::Bft(bft_to_wire(message)).encode();
+                    out.push(Action::Send {
+                        to,
+                        session,
+                        class,
+                        frame,
+                        after: None,
+                    });
+                }
+                BftOutput::Lock { seq, lock } => self.locks.push((seq, lock)),
+                BftOutput::Certified(certificate) => {
+                    // If the step has committed twice, only its last certificate is needed.
+                    if let Some(tip) = self.chain.at(certificate.block) {
+                        let entries = to_signature_entries(&certificate.signatures);
+                        self.store_certificate(&CommitSignature::statement(tip).certified_by(entries), out);
+                    }
+                }
+                BftOutput::TermEnded { term, complaint, by } => {
+                    let node = self.chain.tip().membership().in_slot(by).next();
+                    let asked_first = node.map_or_else(|| by.to_string(), |node| node.name.clone());
+                    tracing::info!(%term, reason = complaint.name(), asked_first, "the term has ended");
+                }
+            }
+        }
+    }
+
+    /// Gives the engine a verdict on each block for which there is one.
+    pub(super) fn check_proposals(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        while let Some(unchecked) = self.engine.unchecked_block()
+            && let Some(verdict) = self.judge(context, &unchecked)
+        {
+            let block = unchecked.block.block();
+            let leader = block.header().proposer;
+            match verdict {
+                Verdict::Pass => {}
+                Verdict::WrongResults => out.push(Action::Distrusted {
+                    leader,
+                    said: SignedHeader::of(block).map(Box::new),
+                }),
+                Verdict::Refuse => tracing::error!(%leader, block = %block.id(),
+                    "refused a block that names uncertified results, or needs a protocol level that this node lacks"),
+            }
+            let (block, has_passed) = (block.id(), verdict == Verdict::Pass);
+            self.step_bft(context, BftInput::Checked { block, has_passed }, out);
+        }
+    }
+
+    /// Returns `None` if the block must wait for this node's execution or clock, or for a certificate.
+    fn judge(&self, context: &StepContext<'_>, unchecked: &UncheckedBlock<'_, ChainBlock>) -> Option<Verdict> {
+        let (block, header) = (unchecked.block, unchecked.block.block().header());
+        let parent = match unchecked.parent {
+            Some(parent) => parent.block().header(),
+            None => self.chain.at_height(block.id().height.previous()?)?.header(),
+        };
+        let raised = self
+            .governance
+            .at_tip()
+            .after_append(block.block(), block.tip()?.membership());
+        if raised.is_some_and(|raised| raised.level() > Level::HIGHEST) {
+            return Some(Verdict::Refuse);
+        }
+        if header.executed != parent.executed {
+            if block
+                .certificate()
+                .is_none_or(|carried| carried.block.height < header.executed.height)
+            {
+                return Some(Verdict::Refuse);
+            }
+            match self.execution_quorum.commitment_at(header.executed.height) {
+                Some(own) if *own != header.executed => return Some(Verdict::WrongResults),
+                None if !unchecked.is_vouched_for => return None,
+                _ => {}
+            }
+        }
+        let time = self.time(context.now);
+        let is_ahead = header.time != parent.time && header.time.since(time) > MAX_TIME_AHEAD_MS;
+        let is_behind = time.since(header.time) > self.timing.scaled(MAX_TIME_BEHIND_MS)
+            && has_expiring_items(&block.block().body().items);
+        (!is_ahead && !is_behind).then_some(Verdict::Pass)
+    }
+}

@@ -1,0 +1,98 @@
+//! The work that a node of a BFT chain expects the leader to commit. If any waits too long, the engine asks for another
+//! leader (T5 in `docs/bft.md`). That is the defence against censorship.
+
+use quipu_consensus::input::{BftInput, Tick};
+use quipu_crypto::id::{Height, Term, TimeMs};
+
+use super::{Action, Replica, StepContext};
+
+/// The work other than transactions, each with the time since which it has waited.
+#[derive(Debug, Default)]
+pub(super) struct WaitingWork {
+    /// The earliest block time that a client waits for. It is work only once the clock has reached it.
+    block_time: Option<(TimeMs, Option<Tick>)>,
+    /// A valid membership request, with the term and the membership block under which it arrived.
+    change: Option<((Term, Height), Tick)>,
+    /// The final block of the change in progress.
+    final_block: Option<Tick>,
+    /// A header with the results up to this height.
+    results: Option<(Height, Tick)>,
+    /// What the engine was last told.
+    reported: Option<Tick>,
+}
+
+impl WaitingWork {
+    pub(super) fn await_block_time(&mut self, time: TimeMs) {
+        if self.block_time.is_none_or(|(earliest, _)| time < earliest) {
+            self.block_time = Some((time, self.block_time.and_then(|(_, since)| since)));
+        }
+    }
+
+    /// The block time that the leader owes by now.
+    pub(super) fn overdue_block_time(&self) -> Option<TimeMs> {
+        self.block_time.and_then(|(time, since)| since.and(Some(time)))
+    }
+}
+
+impl Replica {
+    /// Expects a membership change to begin in this term.
+    pub(super) fn await_change(&mut self, now: Tick) {
+        let position = self.change_position();
+        self.work.change.get_or_insert((position, now));
+    }
+
+    fn change_position(&self) -> (Term, Height) {
+        (
+            self.engine.status().term,
+            self.chain.committed_tip().membership_height(),
+        )
+    }
+
+    /// Stops counting the transactions that are committed with the block at `height`. This node's own execution is not the
+    /// leader's fault.
+    pub(super) fn on_work_committed(&mut self, height: Height) {
+        let heights = (self.committed.height.next().get()..=height.get()).map(Height);
+        for block in heights.filter_map(|height| self.engine.block(height)) {
+            block
+                .block()
+                .transactions()
+                .iter()
+                .for_each(|transaction| self.waiting.mark_ordered(&transaction.id()));
+        }
+    }
+
+    /// Tells the engine since when the oldest work has waited. Runs at every tick.
+    pub(super) fn report_waiting_work(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
+        let (now, time, position) = (context.now, self.time(context.now), self.change_position());
+        let (work, committed) = (&mut self.work, self.chain.committed_tip());
+        let header = committed.header();
+        work.block_time = work.block_time.filter(|(awaited, _)| header.time < *awaited);
+        if let Some((_, since)) = work.block_time.as_mut().filter(|(awaited, _)| *awaited <= time) {
+            since.get_or_insert(now);
+        }
+        work.change.take_if(|(arrived_under, _)| *arrived_under != position);
+        work.final_block = committed.pending_change().map(|_| work.final_block.unwrap_or(now));
+        let latest = (
+            self.proposer
+                .last_transactions()
+                .min(self.execution_quorum.executed_height()),
+            now,
+        );
+        work.results = work
+            .results
+            .into_iter()
+            .chain([latest])
+            .find(|(height, _)| header.executed.height < *height);
+        let all = [
+            self.waiting.unordered_since(),
+            work.block_time.and_then(|(_, since)| since),
+            work.change.map(|(_, since)| since),
+            work.final_block,
+            work.results.map(|(_, since)| since),
+        ];
+        let since = all.into_iter().flatten().min();
+        if std::mem::replace(&mut work.reported, since) != since {
+            self.step_bft(context, BftInput::Waiting { since }, out);
+        }
+    }
+}
