@@ -420,8 +420,8 @@ impl From<Unavailable> for CliError {
         let failure = Self::new(exit, code, &unavailable);
         match unavailable {
             Unavailable::NoLeader => failure.hint(
-                "a majority of the voters must be running; see `quipu network status`, or read one node's \
-                     state with --consistency local",
+                "a majority of the voters (with BFT, two thirds) must be running; see `quipu network status`, or \
+                 read one node's state with --consistency local",
             ),
             Unavailable::NotKnownHere { .. } => failure.hint(
                 "no responding node has the whole chain; `quipu network status` shows which nodes are still \

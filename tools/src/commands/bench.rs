@@ -132,7 +132,7 @@ pub(crate) struct Bench {
     /// the maximum number of requests in flight.
     #[arg(long, default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     clients: u32,
-    /// Send all requests to this node instead of the leader.
+    /// Send all requests to this node instead of the leader or, with BFT, a node of the key's organisation.
     #[arg(long, value_name = "NODE")]
     through: Option<String>,
     /// Number of connections that the clients share. A connection carries at most a few thousand requests in flight and

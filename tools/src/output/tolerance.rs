@@ -4,10 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use quipu_ledger::membership::Membership;
-use quipu_ledger::quorum::majority;
+use quipu_ledger::quorum::{QuorumRule, majority};
+
+/// The fewest voters with which the BFT engine tolerates a dishonest one.
+pub(crate) const MIN_BFT_VOTERS: u32 = 4;
 
 /// What the voters of one membership tolerate.
 pub(crate) struct Tolerance {
+    rule: QuorumRule,
     /// For each voter set, the number of voters of each organisation, largest first. There are two sets while the voters
     /// change.
     sets: Vec<Vec<usize>>,
@@ -17,7 +21,7 @@ pub(crate) struct Tolerance {
 }
 
 impl Tolerance {
-    pub(crate) fn of(membership: &Membership) -> Self {
+    pub(crate) fn of(membership: &Membership, rule: QuorumRule) -> Self {
         let sets = [
             Vec::from_iter(membership.voters()),
             Vec::from_iter(&membership.outgoing),
@@ -33,6 +37,7 @@ impl Tolerance {
             counts
         });
         Self {
+            rule,
             sets: sets.collect(),
             organisations: membership.organisations.len(),
             approvals: membership.parameters.approvals,
@@ -40,11 +45,17 @@ impl Tolerance {
         }
     }
 
-    /// Why one of several organisations controls the network, and what to do about it.
+    /// Why one of several organisations controls the network, or a BFT network lacks its guarantee, and what
+    /// to do about it.
     pub(crate) fn warning(&self) -> Option<&'static str> {
         let has_quorum = |set: &Vec<usize>| set.first() >= Some(&majority(set.iter().sum()));
-        if self.organisations < 2 {
+        let (is_bft, [(voters, organisations), ..]) = (self.rule == QuorumRule::Byzantine, self.rows());
+        if is_bft && voters == 0 {
+            Some("with fewer than four voters, the network tolerates no dishonest one; add voters")
+        } else if self.organisations < 2 {
             None
+        } else if is_bft && organisations == 0 {
+            Some("one organisation runs more voters than may be dishonest; give each fewer than a third of the voters")
         } else if self.sets.iter().any(has_quorum) {
             Some("one organisation runs a majority of the voters; spread the voters over more organisations")
         } else {
@@ -52,9 +63,28 @@ impl Tolerance {
         }
     }
 
+    /// What a change of a BFT network's voters takes away from its guarantee. Empty for other networks.
+    pub(crate) fn warnings_for_change(&self, after: &Self) -> Vec<String> {
+        if self.rule != QuorumRule::Byzantine || self.sets == after.sets {
+            return Vec::new();
+        }
+        let ([(old, _), ..], [(new, _), ..]) = (self.rows(), after.rows());
+        let lowered =
+            (new < old).then(|| format!("the number of voters that may be dishonest falls from {old} to {new}"));
+        lowered.into_iter().chain(after.warning().map(str::to_owned)).collect()
+    }
+
     /// The numbers of voters and of organisations that may be faulty: for receipts not to conflict, for an honest voter
     /// to check each certified block, and for writes to go on.
     fn rows(&self) -> [(usize, usize); 3] {
+        if self.rule == QuorumRule::Byzantine {
+            let tolerated = self.row(|voters| self.rule.tolerated(voters));
+            return [
+                tolerated,
+                self.row(|voters| self.rule.size(voters).saturating_sub(1)),
+                tolerated,
+            ];
+        }
         // Two quorums share two voters if the number of voters is even, and otherwise one.
         let is_changing = self.sets.len() > 1;
         [
@@ -92,7 +122,12 @@ impl fmt::Display for Tolerance {
         } else {
             writeln!(f, "without certificates, the network tolerates no dishonest node")?;
         }
-        write!(f, "writes go on if {liveness} down or denied")
+        let dishonest = if self.rule == QuorumRule::Byzantine {
+            "dishonest, "
+        } else {
+            ""
+        };
+        write!(f, "writes go on if {liveness} {dishonest}down or denied")
     }
 }
 
@@ -102,6 +137,7 @@ mod tests {
 
     fn tolerance(sets: &[&[usize]], approvals: u32) -> Tolerance {
         Tolerance {
+            rule: QuorumRule::Majority,
             sets: sets.iter().map(|set| set.to_vec()).collect(),
             organisations: sets[0].len(),
             approvals,
@@ -127,6 +163,24 @@ mod tests {
     fn the_largest_organisations_and_the_weaker_voter_set_count() {
         assert_eq!(tolerance(&[&[2, 1, 1]], 2).rows(), [(1, 0), (2, 1), (1, 0)]);
         assert_eq!(tolerance(&[&[1; 6], &[1; 4]], 2).rows(), [(0, 0), (2, 2), (1, 1)]);
+    }
+
+    #[test]
+    fn bft_tolerates_fewer_than_a_third_and_warns_of_what_weakens_that() {
+        let bft = |set: &[usize]| Tolerance {
+            rule: QuorumRule::Byzantine,
+            ..tolerance(&[set], 2)
+        };
+        assert_eq!(bft(&[1; 5]).rows(), [(1, 1), (3, 3), (1, 1)]);
+        assert_eq!(bft(&[2, 2, 2, 1]).rows(), [(2, 1), (4, 2), (2, 1)]);
+        assert_eq!(bft(&[2, 2, 2, 1]).warning(), None);
+        assert!(bft(&[2, 2, 2]).warning().unwrap().contains("fewer than a third"));
+        assert!(bft(&[3]).warning().unwrap().contains("fewer than four"));
+        let change = |before: &[usize], after: &[usize]| bft(before).warnings_for_change(&bft(after)).join("\n");
+        assert!(change(&[1; 7], &[1; 6]).ends_with("falls from 2 to 1"));
+        assert!(change(&[1; 4], &[2, 1, 1, 1]).starts_with("one organisation"));
+        assert_eq!(change(&[1; 5], &[1; 4]), "");
+        assert_eq!(change(&[1; 3], &[1; 3]), "");
     }
 
     #[test]

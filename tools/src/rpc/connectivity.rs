@@ -8,6 +8,7 @@ use std::time::Duration;
 use quipu_client::protocol::{LinkTable, NodeLinks, NodeStatus, OrderingEngine};
 use quipu_client::{Client, ReadError};
 use quipu_crypto::id::Slot;
+use quipu_ledger::quorum::QuorumRule;
 use serde_json::{Value, json};
 
 use crate::error::CliError;
@@ -134,12 +135,12 @@ impl Connectivity {
             .collect()
     }
 
-    /// Whether some voter may reach a majority of the `voters`, counting itself and the links that are unknown.
-    pub(crate) fn may_reach_quorum(&self, voters: &[Slot]) -> bool {
+    /// Whether some voter may reach a quorum of the `voters`, counting itself and the links that are unknown.
+    pub(crate) fn may_reach_quorum(&self, voters: &[Slot], rule: QuorumRule) -> bool {
         let running = || self.running().filter(|node| voters.contains(&node.slot));
         running().any(|node| {
             let reached = running().filter(|peer| peer.slot == node.slot || node.link(peer) != Some(false));
-            reached.count() > voters.len() / 2
+            reached.count() >= rule.size(voters.len())
         })
     }
 

@@ -9,6 +9,7 @@ use quipu_crypto::id::Height;
 use quipu_ledger::block::{Block, Items};
 use quipu_ledger::governance::system_namespace;
 use quipu_ledger::membership::{Membership, MembershipRecord};
+use quipu_ledger::quorum::QuorumRule;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::error::CliError;
@@ -46,6 +47,11 @@ impl FetchedMembership {
     /// The height of the block that contains the membership.
     pub(crate) fn height(&self) -> Height {
         self.block.header().height
+    }
+
+    /// The chain's rule for quorums.
+    pub(crate) fn rule(&self) -> QuorumRule {
+        QuorumRule::of(self.block.header().version)
     }
 
     /// Reads the active membership from any node.

@@ -27,6 +27,7 @@ pub(super) fn create(
     dir: &Path,
     root: Option<&Path>,
     nodes: u32,
+    format: u8,
     program: &Path,
 ) -> Result<Vec<ReservedPort>, CliError> {
     let failed = |error: std::io::Error| CliError::file(dir, "write into", &error);
@@ -61,7 +62,8 @@ pub(super) fn create(
         .unwrap_or(DEVELOPMENT_NAME);
     key_file::write(&staging.path().join(ADMINISTRATOR_KEY_FILE), &administrator, None)?;
     key_file::write(&staging.path().join(CLIENT_KEY_FILE), &client, None)?;
-    let document = development::genesis(name, clock::wall(), &files, &administrator, client.public())?;
+    let document =
+        development::genesis_in_format(format, name, clock::wall(), &files, &administrator, client.public())?;
     for file in &files {
         document.write(&staging.path().join(&file.name).join(GENESIS_FILE))?;
     }

@@ -11,10 +11,11 @@ use super::paths::Devnet;
 use crate::error::CliError;
 
 /// The values of `--engine`.
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum EngineArg {
     Raft,
     Paxos,
+    Bft,
 }
 
 impl From<EngineArg> for OrderingEngine {
@@ -22,12 +23,23 @@ impl From<EngineArg> for OrderingEngine {
         match engine {
             EngineArg::Raft => Self::Raft,
             EngineArg::Paxos => Self::Paxos,
+            EngineArg::Bft => Self::Bft,
         }
     }
 }
 
-/// Writes `engine` to every node's configuration. If a file is invalid, none is changed.
+/// Writes `engine` to every node's configuration. If a file is invalid, none is changed. The BFT engine is set in
+/// the genesis, so this only checks that `engine` agrees with that.
 pub(super) fn configure(devnet: &Devnet, engine: OrderingEngine) -> Result<(), CliError> {
+    let is_bft = devnet.genesis.is_bft();
+    if is_bft != (engine == OrderingEngine::Bft) {
+        let (dir, with) = (devnet.dir.display(), if is_bft { "with" } else { "without" });
+        let text = format!("the network in {dir} was founded {with} the BFT engine, so it cannot run {engine}");
+        return Err(CliError::usage(text).hint("omit --engine, or choose another directory"));
+    }
+    if is_bft {
+        return Ok(());
+    }
     let mut changes = Vec::new();
     for node in &devnet.nodes {
         let invalid = |message: String| {

@@ -10,6 +10,7 @@ use quipu_client::linked::Ledger;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_ledger::operation::Namespace;
+use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::shard::Ring;
 use quipu_node::config::ConfigFile;
 
@@ -23,11 +24,11 @@ use crate::session::ledgers::LedgerArgs;
 pub(crate) use crate::session::ledgers::{shard_dir, shard_dirs};
 use crate::session::{ADMINISTRATOR_KEY_FILE, CLIENT_KEY_FILE, GENESIS_FILE, SUBMIT_TIMEOUT};
 
-/// Whether a majority of the nodes of the development network in `dir` have a process.
+/// Whether a quorum of the nodes of the development network in `dir` have a process.
 pub(crate) fn is_running(dir: &Path) -> bool {
     Devnet::open(dir).is_ok_and(|devnet| {
         let running = devnet.nodes.iter().filter(|node| matches!(node.process(), Ok(Some(_))));
-        running.count() > devnet.nodes.len() / 2
+        running.count() >= QuorumRule::of(devnet.genesis.format()).size(devnet.nodes.len())
     })
 }
 

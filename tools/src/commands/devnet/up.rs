@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use quipu_client::protocol::OrderingEngine;
 use quipu_crypto::id::Slot;
+use quipu_ledger::block::{BFT_HEADER_VERSION, HEADER_VERSION};
 use quipu_node::config;
 use quipu_node::server::Shutdown;
 use quipu_ring::MAX_PEERS_PER_MEMBER;
@@ -24,6 +25,7 @@ use crate::args::GlobalArgs;
 use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::progress::Progress;
+use crate::output::tolerance::MIN_BFT_VOTERS;
 use crate::rpc::membership::FetchedMembership;
 use crate::session::{GENESIS_FILE, block_on};
 
@@ -46,11 +48,11 @@ type Restart = (Slot, String);
 pub(crate) struct Up {
     #[command(flatten)]
     dir: DevnetArgs,
-    /// Number of nodes in a new network, from 1 to 16 (default: 3).
+    /// Number of nodes in a new network, from 1 to 16 (default: 3, or 4 with --engine bft).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=MAX_NODES))]
     nodes: Option<u32>,
     /// Engine of all nodes (default: raft for a new network; an existing one keeps its engines). Running nodes with
-    /// another engine are restarted one at a time.
+    /// another engine are restarted one at a time. Only a new network, of at least 4 nodes, can choose bft, and keeps it.
     #[arg(long, value_enum)]
     engine: Option<EngineArg>,
     /// Number of archive peers, up to 16, whose ring becomes the nodes' archive (default: none for a new network; an
@@ -73,6 +75,14 @@ pub(crate) struct Up {
 impl Up {
     pub(super) fn run(&self, global: &GlobalArgs, output: Output) -> Result<(), CliError> {
         let dir = self.dir.path(global)?;
+        let is_new = !dir.join(GENESIS_FILE).exists() && shards::shard_dirs(&dir).is_empty();
+        if is_new && self.is_bft() && self.node_count() < MIN_BFT_VOTERS {
+            let text = format!(
+                "the BFT engine needs at least {MIN_BFT_VOTERS} nodes, not {}",
+                self.node_count()
+            );
+            return Err(CliError::usage(text).hint("raise or omit --nodes"));
+        }
         let (mut devnets, mut children) = (Vec::new(), Vec::new());
         let mut keep = |(devnet, started): (Devnet, Vec<SpawnedNode>)| {
             devnets.push(devnet);
@@ -193,7 +203,7 @@ impl Up {
         };
         let mut complete = || {
             children.extend(start_peers(&devnet, &program, (global, timeout), output)?);
-            if let Some(engine) = self.engine {
+            if let Some(engine) = self.engine.filter(|_| !self.is_bft()) {
                 outdated.extend(with_other_engine(&devnet, engine.into())?);
             }
             restart(&devnet, &outdated, (&program, timeout), global, output)?;
@@ -218,7 +228,11 @@ impl Up {
     }
 
     fn node_count(&self) -> u32 {
-        self.nodes.unwrap_or(3)
+        self.nodes.unwrap_or(if self.is_bft() { MIN_BFT_VOTERS } else { 3 })
+    }
+
+    fn is_bft(&self) -> bool {
+        self.engine == Some(EngineArg::Bft)
     }
 
     /// Creates the network if it does not exist, and starts the nodes that are not running. Also returns the running
@@ -234,7 +248,12 @@ impl Up {
         let ports = if genesis.exists() {
             Vec::new()
         } else {
-            create::create(dir, root, self.node_count(), program)?
+            let format = if self.is_bft() {
+                BFT_HEADER_VERSION
+            } else {
+                HEADER_VERSION
+            };
+            create::create(dir, root, self.node_count(), format, program)?
         };
         let mut devnet = Devnet::open(dir)?;
         let (existing, founders) = (devnet.nodes.len(), devnet.genesis.membership().nodes.len());
@@ -280,7 +299,11 @@ pub(crate) fn start_shard(
     let up = Up {
         dir: DevnetArgs { dir: None },
         nodes: u32::try_from(model.nodes.len()).ok(),
-        engine: has_paxos.then_some(EngineArg::Paxos),
+        engine: if model.genesis.is_bft() {
+            Some(EngineArg::Bft)
+        } else {
+            has_paxos.then_some(EngineArg::Paxos)
+        },
         archive_peers: u8::try_from(model.peers.len()).ok().filter(|count| *count > 0),
         witnesses: u8::try_from(DevnetWitnesses::open(&model.dir).witnesses.len()).ok(),
         shards: None,
@@ -395,7 +418,7 @@ pub(super) fn poll(
             if started.elapsed() > timeout {
                 let text = format!("the network in {} is not ready after {timeout:?}", devnet.dir.display());
                 return Err(CliError::new(ExitKind::Unavailable, "not_ready", text)
-                    .hint("a majority of the nodes must be running; see each node's node.log, or increase --timeout"));
+                    .hint("a quorum of the nodes must be running; see each node's node.log, or increase --timeout"));
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

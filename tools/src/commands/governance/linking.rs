@@ -10,7 +10,7 @@ use quipu_crypto::id::NetworkId;
 use quipu_genesis::GenesisDocument;
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
-use quipu_ledger::governance::GovernanceAction;
+use quipu_ledger::governance::{GovernanceAction, Level};
 use quipu_ledger::limits::{MAX_NODES, MAX_RECEIPT_BYTES};
 use quipu_ledger::link::{Contact, Link};
 use quipu_ledger::operation::Namespace;
@@ -116,6 +116,22 @@ pub(crate) fn require_free_name(
     Ok(())
 }
 
+/// Fails if `ledger` could verify no proof over a link to `other`. A request includes the upgrade that a link to a BFT
+/// ledger needs, but only if `contact` has the genesis that shows the engine.
+pub(crate) async fn require_verifiable(ledger: &Ledger, other: &Ledger, contact: &Contact) -> Result<(), CliError> {
+    let (level, name) = (Level::BFT_LINKS, &ledger.name);
+    if other.genesis.is_bft() && contact.genesis.is_empty() && ledger.governance().await?.level < level {
+        let text = format!(
+            "ledger '{name}' needs protocol level {level} to link the BFT ledger '{}'",
+            other.name
+        );
+        return Err(CliError::new(ExitKind::Rejected, "needs_upgrade", text).hint(format!(
+            "nothing was changed; run `quipu network upgrade` on '{name}' first"
+        )));
+    }
+    Ok(())
+}
+
 /// What `members` need to be linked with each other, and to have `ring` for `namespace`. If the ring is the first one,
 /// they start with its buckets. Otherwise a new member starts with none.
 pub(crate) async fn plan_ring(
@@ -157,6 +173,7 @@ pub(crate) async fn plan_ring(
                 None => describe(other, urls.get(&network).map_or(&[], Vec::as_slice), global, output).await?,
             };
             require_free_name(ledger, contacts, &link)?;
+            require_verifiable(ledger, other, &link.1).await?;
             described.insert(network, link.clone());
             actions.push(GovernanceAction::Link(link.0, Box::new(link.1)));
         }

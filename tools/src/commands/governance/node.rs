@@ -2,11 +2,16 @@
 //!
 //! A new node starts as a learner in a new slot, and can be promoted to voter only after it has caught up.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use comfy_table::Table;
-use quipu_client::protocol::{RequestBody, ResponseBody};
+use quipu_client::Client;
+use quipu_client::linked::Backoff;
+use quipu_client::protocol::{RequestBody, ResponseBody, Unavailable};
+use quipu_crypto::id::Slot;
 use quipu_genesis::NodeFile;
 use quipu_genesis::text::write_node_role;
 use quipu_ledger::membership::{Membership, Node as Listed, NodeRole};
@@ -14,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::governance::reconfigure::{ApprovalArgs, Approvers, ChangeArgs};
-use crate::error::CliError;
+use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::json::node_json;
 use crate::output::table::table;
@@ -52,7 +57,7 @@ pub(crate) enum NodeCommand {
     /// Transfer leadership to the named node, or to any other node.
     ///
     /// Needs one administrator's key. Returns as soon as the leader has started the transfer; `quipu network status`
-    /// shows the result.
+    /// shows the result. With BFT the voters lead in turn, so the command repeats the transfer until a named voter leads.
     TransferLeader(Transfer),
 }
 
@@ -233,18 +238,62 @@ impl Transfer {
                 None => None,
             };
             let client = session.client_for(&current.membership)?;
-            let response = client.reader(timeout).call(RequestBody::Transfer { to }).await;
+            // The leader refuses a target that is not a voter.
+            let is_voter = |slot: &Slot| current.membership.voters().any(|voter| voter.slot == *slot);
+            let result = match to.filter(|slot| session.genesis.is_bft() && is_voter(slot)) {
+                Some(target) => rotate_to(&client, target, timeout).await,
+                None => start_transfer(&client, to, timeout).await,
+            };
             client.close().await;
-            match response? {
-                ResponseBody::Transferring => {
-                    let target = self.name.as_deref().unwrap_or("another node");
-                    output.data(
-                        &json!({"to": self.name}),
-                        format!("transferring leadership to {target}"),
-                    )
-                }
-                other => Err(unexpected_response(&other)),
-            }
+            result?;
+            let target = self.name.as_deref().unwrap_or("another node");
+            output.data(
+                &json!({"to": self.name}),
+                format!("transferring leadership to {target}"),
+            )
         })
     }
+}
+
+async fn start_transfer(client: &Client, to: Option<Slot>, timeout: Duration) -> Result<(), CliError> {
+    match client.reader(timeout).call(RequestBody::Transfer { to }).await? {
+        ResponseBody::Transferring => Ok(()),
+        other => Err(unexpected_response(&other)),
+    }
+}
+
+/// Asks each leader of a BFT chain in turn to end its term, until `target` leads. It learns the leader from `target`, so
+/// no term is ended for a node that is down.
+async fn rotate_to(client: &Client, target: Slot, timeout: Duration) -> Result<(), CliError> {
+    let (mut backoff, mut asked) = (Backoff::new(timeout), BTreeMap::new());
+    while backoff.wait().await {
+        let status = client.reader(timeout).node(target).status().await?;
+        let Some(leader) = status.leader else { continue };
+        if leader == target {
+            return Ok(());
+        }
+        match asked.insert(leader, status.term) {
+            Some(term) if term == status.term => continue,
+            // The target has let its turn pass.
+            Some(_) => break,
+            None => {}
+        }
+        match client
+            .call_node(leader, RequestBody::Transfer { to: None }, timeout)
+            .await?
+        {
+            ResponseBody::Transferring => {}
+            ResponseBody::Unavailable(Unavailable::NotLeader | Unavailable::Busy) => drop(asked.remove(&leader)),
+            ResponseBody::Unavailable(cause) => return Err(cause.into()),
+            other => return Err(unexpected_response(&other)),
+        }
+    }
+    Err(CliError::new(
+        ExitKind::Unavailable,
+        "not_transferred",
+        "the node has not become the leader",
+    )
+    .hint(
+        "check it with `quipu network status`; a voter that lags, or has a wrong clock or a full disk, does not lead",
+    ))
 }

@@ -15,6 +15,7 @@ mod inherit;
 mod names;
 mod node_levels;
 mod private;
+mod sender;
 mod shared;
 pub(crate) mod summary;
 mod validation;
@@ -28,11 +29,9 @@ use clap::Args;
 use quipu_client::Client;
 use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_client::linked::Backoff;
-use quipu_client::protocol::{ChangeRejection, RequestBody, ResponseBody};
 use quipu_crypto::hash::Hash;
 use quipu_crypto::id::{Height, TimeMs};
 use quipu_crypto::random;
-use quipu_ledger::codec;
 use quipu_ledger::membership::{ChangeRequest, Membership, SignedRequest};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -44,6 +43,7 @@ pub(crate) use self::goal::{Goal, has_keys, require_policy_name};
 pub(crate) use self::inherit::Inheritance;
 pub(crate) use self::names::{ReuseArgs, check_names};
 pub(crate) use self::private::PrivateImpact;
+use self::sender::ChangeSender;
 pub(crate) use self::shared::{EditContext, SharedChangeArgs};
 pub(crate) use self::summary::{DescribeRequest, RequestSummary, request_file_header};
 pub(crate) use self::validation::{administered_by, key_holder, refuse_system_namespace, require_unused_key};
@@ -56,7 +56,7 @@ use crate::rpc::chain_time;
 use crate::rpc::levels::{has_controls, read_governance};
 use crate::rpc::membership::FetchedMembership;
 use crate::session::keys::{SharedKey, load_signer};
-use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session, unexpected_response};
+use crate::session::{ADMINISTRATOR_KEY_FILE, READ_TIMEOUT, SUBMIT_TIMEOUT, Session};
 
 /// How often a change is sent again, or its effect is polled for.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -202,13 +202,13 @@ impl ChangeArgs {
         output.warn_all(private.warnings(&bundle, &before.membership));
         for (organisation, key) in approvers.organisations(&before.membership)? {
             for bundle in first.iter_mut().chain([&mut bundle]) {
-                bundle.announce(&before.membership, key, output);
+                bundle.announce(&before.membership, before.rule(), key, output);
                 bundle.approve_with(organisation, key)?;
             }
         }
         let other = approvers.better_session(session, &before.membership, &bundle)?;
         let deliver = async |bundle: RequestBundle, suffix: &str| {
-            let summary = RequestSummary::of(&bundle, &before.membership);
+            let summary = RequestSummary::of(&bundle, &before.membership, before.rule());
             if let Some(mut file) = self.sign.clone() {
                 file.as_mut_os_string().push(suffix);
                 write_request(&file, before.clone(), bundle, &private)?;
@@ -413,9 +413,9 @@ async fn submit_change(
         let current = FetchedMembership::read(&client, timeout).await?;
         Ok((current.height(), current.request()))
     };
-    let accepted = Cell::new(false);
+    let (accepted, mut sender) = (Cell::new(false), ChangeSender::new(&client, before, signed));
     let send = async |timeout| {
-        let rejection = send(&client, signed, timeout).await?;
+        let rejection = sender.send(timeout).await?;
         accepted.set(accepted.get() || rejection.is_none());
         Ok(rejection)
     };
@@ -448,17 +448,7 @@ async fn await_outcome(
     loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
         if remaining.is_zero() {
-            return Err(last_rejection.unwrap_or_else(|| {
-                CliError::new(
-                    ExitKind::Unavailable,
-                    "unresolved",
-                    "timed out waiting for the change; it may still take effect",
-                )
-                .hint(
-                    "check the membership with `quipu node list`, and check with `quipu network status` that \
-                     enough nodes are running",
-                )
-            }));
+            return Err(last_rejection.unwrap_or_else(unresolved_error));
         }
         // A timeout at the deadline is less informative than the last rejection, which the next iteration returns.
         let is_cut_short = |last_rejection: &Option<CliError>| last_rejection.is_some() && Instant::now() >= deadline;
@@ -482,30 +472,16 @@ async fn await_outcome(
     }
 }
 
+fn unresolved_error() -> CliError {
+    let text = "timed out waiting for the change; it may still take effect";
+    CliError::new(ExitKind::Unavailable, "unresolved", text).hint(
+        "check the membership with `quipu node list`, and check with `quipu network status` that enough nodes are running",
+    )
+}
+
 fn overtaken_error(height: Height) -> CliError {
     let text = format!("another change took effect first, in block {height}; this one was not applied");
     CliError::new(ExitKind::Rejected, "overtaken", text).hint("request the change again")
-}
-
-/// Sends the request to the leader. Returns `None` if it was accepted, or the rejection if that is temporary.
-async fn send(client: &Client, signed: &SignedRequest, timeout: Duration) -> Result<Option<CliError>, CliError> {
-    let request = codec::encode(signed);
-    match client.call(RequestBody::Change { request }, timeout).await? {
-        ResponseBody::Changing { .. } => Ok(None),
-        ResponseBody::Refused(rejection) => {
-            let is_temporary = matches!(
-                rejection,
-                ChangeRejection::NotLeader
-                    | ChangeRejection::NotYet
-                    | ChangeRejection::UnderWay { .. }
-                    | ChangeRejection::Behind { .. }
-            );
-            let failure = CliError::from(rejection);
-            if is_temporary { Ok(Some(failure)) } else { Err(failure) }
-        }
-        ResponseBody::Unavailable(unavailable) => Ok(Some(unavailable.into())),
-        other => Err(unexpected_response(&other)),
-    }
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_ledger::governance::GovernanceAction;
+use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::recovery::SignedRecovery;
 use serde_json::json;
 
@@ -146,7 +147,7 @@ impl Sign {
         // The file keeps its own list, because earlier approvers have not seen the other names.
         let reused = std::mem::replace(&mut request.signed.reused_names, listed);
         for (organisation, key) in organisations {
-            request.signed.announce(&before, key, output);
+            request.signed.announce(&before, rule_of(&request), key, output);
             request.signed.approve_with(organisation, key)?;
         }
         let header = [reconfigure::request_file_header(&request), private.comments()].concat();
@@ -161,7 +162,7 @@ impl Sign {
         let approvers = Approvers(self.approving.keys(global)?);
         let (before, hash) = (request.membership().clone(), request.signed.id());
         for (organisation, key) in approvers.organisations(&before)? {
-            request.signed.announce(&before, key, output);
+            request.signed.announce(&before, rule_of(&request), key, output);
             let approvals = &mut request.signed.approvals;
             approvals.retain(|(name, _)| name != organisation);
             approvals.push((organisation.to_owned(), key.sign_hash(&hash)?));
@@ -233,7 +234,7 @@ impl Send {
                     .iter()
                     .map(|text| format!("a request changes only one shard; {text}")),
             );
-            let summary = RequestSummary::of(&bundle, &before.membership);
+            let summary = RequestSummary::of(&bundle, &before.membership, before.rule());
             Ok(Report::completed(&bundle, summary, height).with_warnings(warnings))
         })?;
         report.print(output)
@@ -263,5 +264,9 @@ fn print_request<T: DescribeRequest>(request: &RequestFile<T>, output: Output) -
         },
         approved.len(),
     );
-    RequestSummary::of(signed, request.membership()).print(output, json, &text)
+    RequestSummary::of(signed, request.membership(), rule_of(request)).print(output, json, &text)
+}
+
+fn rule_of<T>(request: &RequestFile<T>) -> QuorumRule {
+    QuorumRule::of(request.before().header().version)
 }

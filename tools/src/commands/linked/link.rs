@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::args::{GlobalArgs, IdentityArgs};
 use crate::commands::devnet::shards::http_urls;
-use crate::commands::governance::linking::{describe, require_free_name};
+use crate::commands::governance::linking::{describe, require_free_name, require_verifiable};
 use crate::commands::governance::reconfigure::{ActionArgs, Requested};
 use crate::error::CliError;
 use crate::output::Output;
@@ -31,7 +31,8 @@ pub(crate) enum LinkCommand {
     /// Reads the other ledger's voters, verifies them from its genesis, and asks this ledger's administrators to trust
     /// them. Includes the upgrade to protocol level 2. Intents need a link in each direction: run the command on both
     /// ledgers, or pass --both. Repeat it to update a link's addresses, or to approve it again after a forced recovery.
-    /// A link keeps its name and its URLs, unless options change them.
+    /// A link keeps its name and its URLs, unless options change them. A link to a BFT ledger includes the
+    /// upgrade to level 7.
     Add(Add),
     /// List this ledger's links.
     ///
@@ -138,6 +139,7 @@ impl Add {
                 };
                 let wanted = describe(&to, urls.map_or(&[], Vec::as_slice), global, output).await?;
                 require_free_name(from, &contacts, &wanted)?;
+                require_verifiable(from, &to, &wanted.1).await?;
                 if link.as_ref() != Some(&wanted.0) || contacts.iter().all(|(_, contact)| *contact != wanted.1) {
                     plan.push((from.clone(), vec![GovernanceAction::Link(wanted.0, Box::new(wanted.1))]));
                 }

@@ -28,7 +28,7 @@ use crate::session::ledgers::LedgerArgs;
 
 /// How long the mirror retries without progress, unless `--timeout` is given.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-const QUORUM_HINT: &str = "a majority of the voters must be running; see `quipu network status`";
+const QUORUM_HINT: &str = "a majority of the voters (with BFT, two thirds) must be running; see `quipu network status`";
 
 #[derive(Args, Debug)]
 pub(crate) struct Mirror {

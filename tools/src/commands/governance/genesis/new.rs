@@ -5,18 +5,27 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use quipu_crypto::id::TimeMs;
 use quipu_genesis::{OrganisationFile, ceremony, text};
+use quipu_ledger::block::BFT_HEADER_VERSION;
 use quipu_ledger::governance::SYSTEM_NAMESPACE;
 use quipu_ledger::membership::NamespaceRights;
+use quipu_ledger::quorum::QuorumRule;
 use serde_json::json;
 
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_duration, read_namespace};
-use crate::output::tolerance::Tolerance;
+use crate::output::tolerance::{MIN_BFT_VOTERS, Tolerance};
+
+/// The values of `--engine`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum GenesisEngine {
+    Raft,
+    Bft,
+}
 
 /// Assemble the files of all organisations into a genesis, which each organisation then signs.
 #[derive(Args, Debug)]
@@ -31,6 +40,10 @@ pub(crate) struct New {
     /// member:NAME. Can be repeated.
     #[arg(long = "namespace", value_name = "NAME=GRANTS", default_value = "default=everyone")]
     namespaces: Vec<String>,
+    /// The ordering engine. With raft, each node can switch to Paxos later. With bft, writes go on while fewer than a
+    /// third of the voters are dishonest; it needs four voters, and cannot be turned on or off later.
+    #[arg(long, value_enum, default_value = "raft")]
+    engine: GenesisEngine,
     /// Maximum time between a block's timestamp and the expiry of a transaction in it (default: 10min).
     #[arg(long, value_name = "TIME", value_parser = read_duration)]
     max_lifetime: Option<Duration>,
@@ -67,7 +80,11 @@ impl New {
         parameters.state_proofs &= !self.without_state_proofs;
         let time = self.time.unwrap_or_else(Timestamp::now).as_millisecond();
         let time = u64::try_from(time).map_err(|_| CliError::usage("--time is before 1970"))?;
-        let document = ceremony::assemble(&self.name, TimeMs(time), &files, namespaces, parameters);
+        let mut document = ceremony::assemble(&self.name, TimeMs(time), &files, namespaces, parameters);
+        if self.engine == GenesisEngine::Bft {
+            self.check_bft(document.membership.voters().count())?;
+            document.format = BFT_HEADER_VERSION;
+        }
         let genesis = document.validate().map_err(|findings| {
             CliError::general(
                 "unsound",
@@ -78,7 +95,7 @@ impl New {
         let network = genesis.network_id().to_string();
         let missing = super::missing_signers(&document);
         let json = json!({"network": network, "file": self.out, "missing": missing});
-        let tolerance = Tolerance::of(genesis.membership());
+        let tolerance = Tolerance::of(genesis.membership(), QuorumRule::of(genesis.format()));
         output.warn_all(tolerance.warning());
         output.data(&json, format!("{}: network {network}", self.out.display()))?;
         output.note(&tolerance);
@@ -86,6 +103,21 @@ impl New {
             "next, each organisation reviews it and runs `quipu genesis sign`: {}",
             missing.join(", ")
         ));
+        Ok(())
+    }
+
+    fn check_bft(&self, voters: usize) -> Result<(), CliError> {
+        if self.without_certificates {
+            return Err(
+                CliError::usage("the BFT engine commits blocks with certificates").hint("omit --without-certificates")
+            );
+        }
+        if voters < MIN_BFT_VOTERS as usize {
+            let text = format!("the BFT engine needs at least {MIN_BFT_VOTERS} voters, but the files list {voters}");
+            return Err(
+                CliError::usage(text).hint("add voters with `quipu genesis organisation --node`, or omit --engine")
+            );
+        }
         Ok(())
     }
 }

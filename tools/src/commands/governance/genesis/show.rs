@@ -42,7 +42,11 @@ impl Show {
                 ("block", json!(genesis.block().hash().to_string())),
                 ("unsigned", json!(unsigned)),
             ];
-            return output.data(&with_fields(membership_json(genesis.membership()), fields), "");
+            let mut json = with_fields(membership_json(genesis.membership()), fields);
+            if genesis.is_bft() {
+                json = with_fields(json, [("engine", json!("bft"))]);
+            }
+            return output.data(&json, "");
         }
         let signed = if unsigned.is_empty() {
             "by all".to_owned()
@@ -62,6 +66,9 @@ impl Show {
             membership.parameters.state_proofs,
             genesis.format(),
         ))?;
+        if genesis.is_bft() {
+            output.line("engine        bft")?;
+        }
         for table in tables(membership) {
             output.line(format_args!("\n{table}"))?;
         }

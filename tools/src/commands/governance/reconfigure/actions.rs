@@ -114,14 +114,17 @@ impl ActionArgs {
         output.warn_all(BTreeSet::from_iter(warnings));
         for Prepared { before, bundle, .. } in &mut prepared {
             for (organisation, key) in approvers(&before.membership, &keys) {
-                bundle.announce(&before.membership, key, output);
+                bundle.announce(&before.membership, before.rule(), key, output);
                 bundle.approve_with(organisation, key)?;
             }
         }
         let (mut requested, is_single) = (Requested::default(), prepared.len() == 1);
         for (request, number) in prepared.into_iter().zip(1_u32..) {
             let (ledger, before, bundle, private) = (request.ledger, request.before, request.bundle, request.private);
-            let (name, mut summary) = (&ledger.name, RequestSummary::of(&bundle, &before.membership));
+            let (name, mut summary) = (
+                &ledger.name,
+                RequestSummary::of(&bundle, &before.membership, before.rule()),
+            );
             summary.warnings.extend(private.warnings(&bundle, &before.membership));
             let (mut file, mut height) = (None, None);
             if let Some(path) = &self.sign {

@@ -7,6 +7,8 @@ use quipu_client::change_request::RequestBundle;
 use quipu_client::protocol::ChainGovernance;
 use quipu_client::{Client, ReadOptions};
 use quipu_crypto::id::{NetworkId, TimeMs};
+use quipu_genesis::GenesisDocument;
+use quipu_ledger::block::BFT_HEADER_VERSION;
 use quipu_ledger::governance::{
     Approved, GovernanceAction, GovernanceRequest, Level, SYSTEM_NAMESPACE, Upgrade, system_namespace,
 };
@@ -91,6 +93,12 @@ impl Goal {
 pub(super) fn required_level(action: &GovernanceAction) -> Level {
     match action {
         GovernanceAction::SetRules(_, list) if let Ok(rules) = list.clone().compile() => rules.level(),
+        // Below that level the ledger accepts the link, but no proof over it.
+        GovernanceAction::Link(_, contact)
+            if GenesisDocument::parse(&contact.genesis).is_ok_and(|genesis| genesis.format == BFT_HEADER_VERSION) =>
+        {
+            Level::BFT_LINKS
+        }
         _ => action.level(),
     }
 }

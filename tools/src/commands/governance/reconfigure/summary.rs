@@ -9,6 +9,7 @@ use quipu_crypto::id::{NetworkId, TimeMs};
 use quipu_crypto::signature::{self, Signature};
 use quipu_ledger::governance::{Approved, GovernanceAction, Level};
 use quipu_ledger::membership::Membership;
+use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::recovery::SignedRecovery;
 use serde_json::{Value, json};
 
@@ -19,6 +20,7 @@ use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::with_fields;
 use crate::output::rules::{bypass_warnings, counted, to_toml};
+use crate::output::tolerance::Tolerance;
 use crate::session::keys::{SharedKey, announce};
 
 /// The content of a request file, which can be described as text.
@@ -27,9 +29,7 @@ pub(crate) trait DescribeRequest {
     fn changes(&self, before: &Membership) -> Vec<String>;
 
     /// Consequences that an approver could overlook.
-    fn warnings(&self, _before: &Membership) -> Vec<String> {
-        Vec::new()
-    }
+    fn warnings(&self, before: &Membership, rule: QuorumRule) -> Vec<String>;
 
     fn expires_at(&self) -> TimeMs;
 
@@ -37,9 +37,12 @@ pub(crate) trait DescribeRequest {
     fn signed_hashes(&self) -> Vec<(Hash, &[(String, Signature)])>;
 
     /// Shows the request before a key in the agent signs it.
-    fn announce(&self, before: &Membership, key: &SharedKey, output: Output) {
+    fn announce(&self, before: &Membership, rule: QuorumRule, key: &SharedKey, output: Output) {
         announce(key, output, || {
-            let warnings = self.warnings(before).into_iter().map(|text| format!("warning: {text}"));
+            let warnings = self
+                .warnings(before, rule)
+                .into_iter()
+                .map(|text| format!("warning: {text}"));
             Vec::from_iter(self.changes(before).into_iter().chain(warnings)).join("\n")
         });
     }
@@ -69,8 +72,8 @@ pub(crate) struct RequestSummary {
 }
 
 impl RequestSummary {
-    pub(crate) fn of(request: &impl DescribeRequest, before: &Membership) -> Self {
-        let mut warnings = request.warnings(before);
+    pub(crate) fn of(request: &impl DescribeRequest, before: &Membership, rule: QuorumRule) -> Self {
+        let mut warnings = request.warnings(before, rule);
         for (hash, approvals) in request.signed_hashes() {
             for name in invalid_approvals(&hash, approvals, before) {
                 let warning = format!("the approval of '{name}' is not valid, so the request will be refused");
@@ -209,7 +212,7 @@ impl DescribeRequest for RequestBundle {
         lines
     }
 
-    fn warnings(&self, before: &Membership) -> Vec<String> {
+    fn warnings(&self, before: &Membership, rule: QuorumRule) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(Approved { request, .. }) = &self.upgrade {
             if request.level > Level::HIGHEST {
@@ -233,8 +236,8 @@ impl DescribeRequest for RequestBundle {
             if request.level >= Level::APPLICATIONS {
                 lines.push(
                     "update mirrors, gateways, programs that create intents and the administrators' programs first; \
-                     level 6 also adds fields to posts and refunds, and `quipu rules check` shows the rules that could \
-                     notice"
+                     from level 6 on, posts and refunds have further fields, and `quipu rules check` shows the rules \
+                     that could notice"
                         .to_owned(),
                 );
             }
@@ -262,7 +265,9 @@ impl DescribeRequest for RequestBundle {
             }
         }
         if let Some(change) = &self.change {
-            lines.extend(warnings(before, &change.request.membership));
+            let after = &change.request.membership;
+            lines.extend(warnings(before, after));
+            lines.extend(Tolerance::of(before, rule).warnings_for_change(&Tolerance::of(after, rule)));
         }
         lines
     }
@@ -297,6 +302,13 @@ impl DescribeRequest for SignedRecovery {
         ];
         lines.extend(diff_memberships(before, &after));
         lines
+    }
+
+    fn warnings(&self, before: &Membership, rule: QuorumRule) -> Vec<String> {
+        let after = before.recovered(self.request.survivor, &self.request.learners);
+        after.map_or_else(Vec::new, |after| {
+            Tolerance::of(before, rule).warnings_for_change(&Tolerance::of(&after, rule))
+        })
     }
 
     fn expires_at(&self) -> TimeMs {

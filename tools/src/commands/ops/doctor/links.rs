@@ -2,19 +2,20 @@
 
 use quipu_client::protocol::OrderingEngine;
 use quipu_crypto::id::Slot;
+use quipu_ledger::quorum::QuorumRule;
 
 use super::Diagnosis;
 use crate::rpc::connectivity::Connectivity;
 
 const OPEN_PORTS: &str = "open the nodes' UDP ports to each other in both directions";
 
-pub(super) fn run_checks(network: &Connectivity, voters: &[Slot]) -> impl Iterator<Item = Diagnosis> {
-    [check_links(network, voters), check_engines(network)]
+pub(super) fn run_checks(network: &Connectivity, voters: &[Slot], rule: QuorumRule) -> impl Iterator<Item = Diagnosis> {
+    [check_links(network, voters, rule), check_engines(network)]
         .into_iter()
         .flatten()
 }
 
-fn check_links(network: &Connectivity, voters: &[Slot]) -> Option<Diagnosis> {
+fn check_links(network: &Connectivity, voters: &[Slot], rule: QuorumRule) -> Option<Diagnosis> {
     const CHECK: &str = "links";
     let (summary, cuts) = (network.summary()?, network.cut_lines());
     if cuts.is_empty() {
@@ -24,7 +25,12 @@ fn check_links(network: &Connectivity, voters: &[Slot]) -> Option<Diagnosis> {
         .engines()
         .iter()
         .any(|(engine, _)| *engine == OrderingEngine::Raft);
-    let outlook = if !network.may_reach_quorum(voters) {
+    let (is_bft, has_quorum) = (rule == QuorumRule::Byzantine, network.may_reach_quorum(voters, rule));
+    let outlook = if is_bft && has_quorum {
+        "the BFT engine needs two thirds of the voters to reach each other, and cut links can make its leader change often"
+    } else if is_bft {
+        "no voter reaches two thirds of the voters, so nothing can be committed"
+    } else if !has_quorum {
         "no voter reaches a majority, so neither engine can elect a leader"
     } else if has_raft {
         "if links stay cut, set engine = \"paxos\" in each node.toml: Paxos has a leader whenever one voter reaches a \
@@ -61,7 +67,12 @@ mod tests {
     #[test]
     fn paxos_is_suggested_only_if_it_would_help() {
         let check = |engine, works: fn(u32, u32) -> bool| {
-            check_links(&network(5, engine, works), &[1, 2, 3, 4, 5].map(Slot)).unwrap()
+            let rule = if engine == OrderingEngine::Bft {
+                QuorumRule::Byzantine
+            } else {
+                QuorumRule::Majority
+            };
+            check_links(&network(5, engine, works), &[1, 2, 3, 4, 5].map(Slot), rule).unwrap()
         };
         assert_eq!(check(OrderingEngine::Raft, |_, _| true).status, DiagnosisStatus::Passed);
         let star = check(OrderingEngine::Raft, |low, _| low == 1);
@@ -72,5 +83,9 @@ mod tests {
         assert!(star.advice.contains("Paxos keeps a leader"), "{star:?}");
         let pair = check(OrderingEngine::Raft, |_, high| high == 2);
         assert!(pair.advice.contains("neither engine"), "{pair:?}");
+        let three = check(OrderingEngine::Bft, |_, high| high <= 3);
+        assert!(three.advice.contains("nothing can be committed"), "{three:?}");
+        let four = check(OrderingEngine::Bft, |_, high| high <= 4);
+        assert!(four.advice.contains("the BFT engine needs"), "{four:?}");
     }
 }

@@ -9,6 +9,7 @@ use quipu_client::{Client, ClientError, ClientSettings, Endpoint, KnownNetwork, 
 use quipu_crypto::id::TimeMs;
 use quipu_crypto::key_file;
 use quipu_ledger::membership::{Node, NodeRole};
+use quipu_ledger::quorum::QuorumRule;
 use quipu_node::api::admin::health::CHAIN_AHEAD_WARNING_MS;
 use quipu_node::clock;
 use quipu_node::config::KEY_FILE;
@@ -47,6 +48,7 @@ pub(super) fn run_checks(
 ) -> Result<Vec<Diagnosis>, CliError> {
     let key = key_file::read(&prepared.dir.join(KEY_FILE), passphrase)?;
     let (contacts, settings) = (&prepared.config.contacts, ClientSettings::default);
+    let rule = QuorumRule::of(prepared.genesis.format());
     let (probes, chain_time, tolerance) = block_on(async {
         let network = KnownNetwork::new(prepared.genesis.block()).with_contacts(contacts);
         let bootstrap_client = Client::for_network(network, &key, settings())?;
@@ -69,7 +71,7 @@ pub(super) fn run_checks(
         };
         client.close().await;
         bootstrap_client.close().await;
-        Ok((probes, chain_time, Tolerance::of(&membership)))
+        Ok((probes, chain_time, Tolerance::of(&membership, rule)))
     })?;
     let reports = probes
         .iter()
@@ -96,7 +98,7 @@ pub(super) fn run_checks(
     }
     diagnoses.extend(chain_time.and_then(check_chain_time));
     diagnoses.extend(check_versions(&own, &others));
-    diagnoses.extend(links::run_checks(&connectivity, &voters));
+    diagnoses.extend(links::run_checks(&connectivity, &voters, rule));
     diagnoses.push(match tolerance.warning() {
         Some(advice) => Diagnosis::warning("trust", tolerance.to_string(), advice),
         None => Diagnosis::passed("trust", tolerance.to_string()),
@@ -149,7 +151,7 @@ fn check_local_node(probe: &NodeProbe, running: bool) -> Diagnosis {
                 let text = format!("is downloading a snapshot: {step}, {done} of {total}");
                 return Diagnosis::warning(CHECK, text, "wait; if the numbers do not advance, check its log");
             }
-            let advice = "a majority of the voters must be running and able to reach each other";
+            let advice = "a majority of the voters (with BFT, two thirds) must be running and able to reach each other";
             Diagnosis::failed(
                 CHECK,
                 format!("is running as {}, but knows no leader", status.role),
