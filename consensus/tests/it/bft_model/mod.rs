@@ -143,6 +143,16 @@ fn removing_a_rule_causes_a_violation() {
 mod full_tier {
     use super::*;
 
+    /// Shows that the reductions of the exhaustive search hide none of these violations.
+    #[test]
+    #[ignore = "searches millions of states"]
+    fn the_exhaustive_search_finds_each_removed_rule() {
+        for &(mutant, network, violation) in MUTANTS {
+            let mutant = Some(mutant);
+            exhaust(Network { mutant, ..network }, &[], &[&[violation]]);
+        }
+    }
+
     #[test]
     #[ignore = "searches millions of states"]
     fn two_and_three_terms_are_safe() {

@@ -31,10 +31,10 @@ impl Model for Network {
         let mut next = state.clone();
         match step {
             Step::Enter(_) if index > 0 => return None,
-            Step::Enter(_) => {
+            Step::Enter(term) => {
                 next.blocks
                     .values_mut()
-                    .for_each(|record| forget_ended_term(self, record));
+                    .for_each(|record| forget_ended_terms(self, term, record));
                 (0..state.nodes.len()).for_each(|index| self.apply(&mut next, index, step));
             }
             _ => self.apply(&mut next, index, step),
@@ -51,8 +51,8 @@ impl Model for Network {
 }
 
 /// Merges states that differ only in signatures which can have no more effect, because every node has left their term.
-fn forget_ended_term(network: &Network, record: &mut Record) {
-    record.votes.fill(0);
+fn forget_ended_terms(network: &Network, new_term: u8, record: &mut Record) {
+    record.votes[..usize::from(new_term)].fill(0);
     if !network.is_prepared(record) {
         record.prepares = 0;
     } else if network.liars == 1 {
@@ -64,9 +64,13 @@ fn forget_ended_term(network: &Network, record: &mut Record) {
     }
 }
 
-/// Visits every state within the network's bounds.
+/// Visits every state within the bounds. If nothing is forbidden, it stops once it has reached the required states.
 pub(super) fn exhaust(network: Network, forbidden: &[Condition], required: &[&[Condition]]) {
-    let finish = HasDiscoveries::AnyOf(forbidden.iter().map(|(name, _)| *name).collect());
+    let names = |conditions: &[Condition]| conditions.iter().map(|(name, _)| *name).collect();
+    let finish = match forbidden {
+        [] => HasDiscoveries::AllOf(names(&required.concat())),
+        _ => HasDiscoveries::AnyOf(names(forbidden)),
+    };
     let checker = network.checker().finish_when(finish).spawn_dfs().join();
     println!("{network:?}: {} states", checker.unique_state_count());
     let mut found = checker.discoveries();
