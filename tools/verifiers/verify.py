@@ -911,7 +911,7 @@ class Journal:
 
 # --- Sections 21, 25 and 30: protocol levels, policies and assets ---------------------------------------------------
 
-HIGHEST_LEVEL = 6
+HIGHEST_LEVEL = 7
 SYSTEM_NAMESPACE = "quipu.system"
 MAX_AMOUNT = 10**38 - 1
 COMPANION_SUFFIXES = {"owned": ".owner", "assets": ".balance"}
@@ -2429,9 +2429,10 @@ def planned_ledgers(ring: Any, buckets: list[int]) -> set[bytes]:
 
 
 class LinkVoters(Voters):
-    """The trusted voters of another ledger, starting from those of a link."""
+    """The trusted voters of another ledger, starting from those of a link that a ledger at `level` holds."""
 
-    def __init__(self, link: Any) -> None:
+    def __init__(self, link: Any, level: int = HIGHEST_LEVEL) -> None:
+        self.level = level
         self.passed, self.known, self.recoveries = [], [], []
         height, term, block_hash = link.membership
         # A link has no header of its membership block, but has all of it that signed steps need.
@@ -2439,19 +2440,19 @@ class LinkVoters(Voters):
 
     def read_header(self, data: bytes) -> Any:
         """Accepts any version, as the nodes do, and replaces it with the format whose quorums apply."""
-        version = 2
+        version = BFT_FORMAT if self.level >= 7 and data[:1] == bytes([BFT_FORMAT]) else 2
         return Named(decode(Header, bytes([version]) + data[1:], 512), H("header", data))
 
     def expect_format(self, header: Any) -> None:
         """A link has no format. The hash contexts keep a signature from counting under the wrong one."""
 
 
-def proven_value(link: Any, key: bytes, data: bytes) -> bytes:
+def proven_value(link: Any, key: bytes, data: bytes, level: int = HIGHEST_LEVEL) -> bytes:
     """The value of a key in the system namespace of a linked ledger. Raises `Wrong` unless `data` proves one."""
     proof, asked = decode(StateProof, data, 24_576), state_key_of(SYSTEM_NAMESPACE, key)
     expect(proof.question == ("key", asked), "it is about another key")
     expect(proof.since is None and all(kind == "signed" for kind, _ in proof.steps), "it does not start from the link")
-    voters = LinkVoters(link)
+    voters = LinkVoters(link, level)
     voters.follow(proof.steps)
     _, answer, *_ = check_journal(proof, voters, *voters.check_naming(proof))
     expect(asked in answer, "it shows no value")
@@ -2606,7 +2607,7 @@ class SystemRules:
     def prove(self, network: bytes, proof: bytes, kind: Kind, *key: str | bytes) -> Any:
         """The decoded record that `proof` shows under a key of the system namespace of another ledger."""
         try:
-            return decode(kind, proven_value(self.link_to(network), system_key(*key), proof))
+            return decode(kind, proven_value(self.link_to(network), system_key(*key), proof, self.state.level))
         except Wrong:
             raise Refusal("not_proven") from None
 
@@ -2712,7 +2713,7 @@ class SystemRules:
 
     def check_advance(self, link: Any, header: Any) -> None:
         known = self.link_to(link.network)
-        voters = LinkVoters(known)
+        voters = LinkVoters(known, self.state.level)
         try:
             voters.hear(header)
         except Wrong:

@@ -3,6 +3,8 @@
 //!
 //! Administrators approve the first voters. After that, any member can advance the link with a header that a majority
 //! of the known voters has signed. A link never crosses a forced recovery, which may have dropped certified blocks.
+//!
+//! Execution accepts the certificates of a BFT ledger only from [`Level::BFT_LINKS`] on.
 
 mod contact;
 
@@ -11,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::contact::Contact;
 use crate::chain::block::Block;
+use crate::chain::level::Level;
 use crate::chain::state::StateKey;
 use crate::chain::voter_set::VoterSet;
 use crate::encoding::codec::{self, DecodeError};
@@ -32,7 +35,7 @@ pub struct Link {
     pub network: NetworkId,
     /// The membership block of the other ledger that lists `voters`.
     pub membership: BlockId,
-    /// The voters whose majority can certify the other ledger's state.
+    /// The voters whose quorum can certify the other ledger's state.
     pub voters: VoterSet,
 }
 
@@ -65,7 +68,12 @@ impl Link {
     /// header does not verify, or has the same membership.
     #[must_use]
     pub fn advanced_by(&self, header: &CertifiedHeader) -> Option<Self> {
-        let (voters, _) = self.trusted_voters().verify_certified_header(header).ok()?;
+        self.advanced_at(Level::HIGHEST, header)
+    }
+
+    /// Like [`Self::advanced_by`], for a link that a ledger at `level` holds.
+    pub(crate) fn advanced_at(&self, level: Level, header: &CertifiedHeader) -> Option<Self> {
+        let (voters, _) = self.trusted_voters(level).verify_certified_header(header).ok()?;
         let (membership, voters) = voters.into_voter_set();
         (membership != self.membership).then_some(Self {
             network: self.network,
@@ -78,6 +86,11 @@ impl Link {
     /// verify from this link's voters, is about another key, or shows that the key is absent.
     #[must_use]
     pub fn proven_value(&self, proof: &[u8], key: &StateKey) -> Option<Vec<u8>> {
+        self.proven_at(Level::HIGHEST, proof, key)
+    }
+
+    /// Like [`Self::proven_value`], for a link that a ledger at `level` holds.
+    pub(crate) fn proven_at(&self, level: Level, proof: &[u8], key: &StateKey) -> Option<Vec<u8>> {
         let proof: StateProof = codec::decode(proof, MAX_LINK_PROOF_BYTES).ok()?;
         let certification = &proof.certification;
         let is_signed = |step: &VoterSetTransition| matches!(step, VoterSetTransition::Signed(_));
@@ -85,17 +98,17 @@ impl Link {
         if proof.version != PROOF_VERSION || !has_link_form || proof.question != StateQuery::Key(key.clone()) {
             return None;
         }
-        let certified = certification.verify_from(self.trusted_voters()).ok()?;
+        let certified = certification.verify_from(self.trusted_voters(level)).ok()?;
         let state = proof.verify_state(certified, &VerifyPolicy::default()).ok()?;
         state.entries.into_iter().next().map(|entry| entry.value)
     }
 
-    fn trusted_voters(&self) -> TrustedVoters {
-        TrustedVoters::from_voter_set(
-            self.network,
-            self.membership,
-            self.voters.clone(),
-            RuleSource::AlwaysMajority,
-        )
+    fn trusted_voters(&self, level: Level) -> TrustedVoters {
+        let rule_source = if level < Level::BFT_LINKS {
+            RuleSource::AlwaysMajority
+        } else {
+            RuleSource::Header
+        };
+        TrustedVoters::from_voter_set(self.network, self.membership, self.voters.clone(), rule_source)
     }
 }

@@ -23,8 +23,10 @@ impl Level {
     pub const RULES: Self = Self(5);
     /// Adds rules on claims and on whole transactions, further functions, allowances, and giving up buckets.
     pub const APPLICATIONS: Self = Self(6);
+    /// Adds links to ledgers that the BFT engine orders.
+    pub const BFT_LINKS: Self = Self(7);
     /// The highest level that [`execute_governed`](crate::execute::execute_governed) implements.
-    pub const HIGHEST: Self = Self::APPLICATIONS;
+    pub const HIGHEST: Self = Self::BFT_LINKS;
 }
 
 impl fmt::Display for Level {

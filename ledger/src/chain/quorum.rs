@@ -33,7 +33,10 @@ pub enum QuorumError {
     #[error("the signature of slot {0} is invalid")]
     WrongSignature(Slot),
     /// Too few voters signed for the chain's [`QuorumRule`].
-    #[error("{have} of {of} voters are {}", if *have < majority(*of) { "not a majority" } else { "fewer than two thirds" })]
+    #[error(
+        "{have} of {of} voters are {}",
+        if *have < majority(*of) { "not a majority" } else { "fewer than two thirds" }
+    )]
     NoMajority {
         /// The number of voters that signed.
         have: usize,

@@ -67,7 +67,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
         code == "nodes_not_ready" && message.contains("dune does not respond"),
         "{message}"
     );
-    assert_eq!(levels(&network), json!(["0", ["6", "6", null]]));
+    assert_eq!(levels(&network), json!(["0", ["7", "7", null]]));
     network.change("node remove dune");
     assert_eq!(run(&network, 6, "request send stale").error().0, "overtaken");
 
@@ -103,14 +103,14 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
         run(&network, 6, "request send deeds --key bank.key").error().0,
         "unknown_member"
     );
-    assert_eq!(levels(&network), json!(["0", ["6", "6"]]));
+    assert_eq!(levels(&network), json!(["0", ["7", "7"]]));
 
     // These leave what an interruption after the first and after the second step would.
     network.ok(&format!("network upgrade {BOTH} --sign upgrade"));
     network.ok("request send upgrade");
     network.ok("request send upgrade");
     assert_eq!(network.ok(&format!("network upgrade {BOTH}"))["already"], true);
-    assert_eq!(levels(&network), json!(["6", ["6", "6"]]));
+    assert_eq!(levels(&network), json!(["7", ["7", "7"]]));
     network.ok(&format!(
         "namespace add late --policy assets --writers everyone {BOTH} --sign late"
     ));
@@ -125,7 +125,7 @@ fn one_request_file_carries_an_upgrade_a_policy_and_a_change() {
 
     reuse_the_names_of_an_organisation(&network);
     assert_eq!(network.ok("request send deeds")["height"], height);
-    assert_eq!(network.verify(&["bank"])[0]["protocol_level"], "6");
+    assert_eq!(network.verify(&["bank"])[0]["protocol_level"], "7");
 }
 
 fn reuse_the_names_of_an_organisation(network: &Network) {

@@ -59,8 +59,15 @@ pub(super) trait TrialState {
     }
 
     /// The value that `proof` shows a key of another ledger's system namespace to have had.
-    fn proven(&mut self, network: NetworkId, proof: &[u8], key: &[u8]) -> Result<Vec<u8>, Detail> {
-        let value = self.link(network)?.proven_value(proof, &system_key(key));
+    fn proven(
+        &mut self,
+        context: RuleContext<'_>,
+        network: NetworkId,
+        proof: &[u8],
+        key: &[u8],
+    ) -> Result<Vec<u8>, Detail> {
+        let level = context.governance.level();
+        let value = self.link(network)?.proven_at(level, proof, &system_key(key));
         value.ok_or(Detail::NotProven)
     }
 }
@@ -142,7 +149,9 @@ impl SystemRule {
             Self::Refuse(detail) => Err(*detail),
             Self::Request(rule) => rule.check(state),
             Self::Advance(link, header) => {
-                let advanced = state.link(link.network)?.advanced_by(header);
+                let advanced = state
+                    .link(link.network)?
+                    .advanced_at(context.governance.level(), header);
                 ensure(advanced.as_ref() == Some(link), Detail::NotProven)
             }
             Self::Intent(rule) => rule.check(context, state),

@@ -30,6 +30,9 @@ use crate::chain::voter_set::{Voter, VoterSet};
 pub(crate) enum RuleSource {
     /// The genesis has this rule, and a header whose version has another is invalid.
     Genesis(QuorumRule),
+    /// The header's version, because the verifier has no genesis. A forger gains nothing from a false version: each
+    /// rule has its own hash context, and honest voters sign only under that of their chain.
+    Header,
     /// Nothing: every header needs a majority under Raft's hash context, whatever its version.
     AlwaysMajority,
 }
@@ -232,7 +235,7 @@ impl TrustedVoters {
         let claimed = QuorumRule::of(header.version);
         match self.rule_source {
             RuleSource::Genesis(rule) if rule != claimed => Err(ReceiptError::WrongFormat(header.height)),
-            RuleSource::Genesis(_) => Ok(claimed),
+            RuleSource::Genesis(_) | RuleSource::Header => Ok(claimed),
             RuleSource::AlwaysMajority => Ok(QuorumRule::Majority),
         }
     }

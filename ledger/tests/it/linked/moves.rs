@@ -25,7 +25,10 @@ pub struct Move {
 
 impl Move {
     pub fn new(space: &'static str) -> Self {
-        let mut ledgers = Ledger::linked();
+        Self::between(Ledger::linked(), space)
+    }
+
+    pub fn between(mut ledgers: [Ledger; 2], space: &'static str) -> Self {
         let first = Ring::new(vec![ledgers[0].network()]);
         let next = first.with(ledgers[1].network());
         shard(&mut ledgers, space, &first, &next);

@@ -14,6 +14,7 @@ use quipu_ledger::result::Reason;
 
 use super::chain::{ALICE, BOB, CAROL, Chain, STRANGER, Verdict, approvals, namespace, put_bytes, refused};
 use crate::fixture::{self, delete, put, require};
+use crate::generated::chain::UNKNOWN_LEVEL;
 use crate::generated::maps::Maps;
 use crate::model;
 
@@ -176,10 +177,13 @@ fn an_upgrade_counts_although_its_transaction_has_failed_before() {
 #[test]
 fn only_a_valid_upgrade_to_an_unknown_level_stops_execution() {
     for mut chain in [Chain::new(HEADER_VERSION), Chain::upgraded(HEADER_VERSION)] {
-        let mut upgrade = chain.upgrade(7);
+        let mut upgrade = chain.upgrade(UNKNOWN_LEVEL);
         let valid = chain.sign(ALICE, [upgrade.to_put()]);
         let block = chain.next_block(vec![valid]);
-        assert_eq!(chain.execute(&block), Err(ExecuteError::UpgradeNeeded(Level(7))));
+        assert_eq!(
+            chain.execute(&block),
+            Err(ExecuteError::UpgradeNeeded(Level(UNKNOWN_LEVEL)))
+        );
         upgrade.approvals.pop();
         assert!(chain.send(ALICE, [upgrade.to_put()]).is_err());
     }

@@ -389,7 +389,11 @@ impl Requester<'_> {
     }
 
     fn link(&self, verifier: NetworkId, source: NetworkId) -> Result<Link, LinkedError> {
-        let link = self.view(verifier)?.links.get(&source).cloned().flatten();
+        let view = self.view(verifier)?;
+        let link = view.links.get(&source).cloned().flatten();
+        if link.is_some() && self.ledgers.find(source).is_some_and(|source| source.genesis.is_bft()) {
+            view.ledger.require_bft_links(view.governance.level)?;
+        }
         link.ok_or_else(|| LinkedError::NotLinked(self.ledgers.name(verifier), self.ledgers.name(source)))
     }
 

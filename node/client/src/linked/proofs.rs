@@ -2,6 +2,7 @@
 
 use quipu_crypto::id::Height;
 use quipu_ledger::codec;
+use quipu_ledger::governance::Level;
 use quipu_ledger::limits::MAX_RECEIPT_BYTES;
 use quipu_ledger::link::Link;
 use quipu_ledger::proof::{StateProof, StateQuery};
@@ -107,7 +108,19 @@ impl Ledger {
 
     pub(super) async fn require_link(&self, other: &Self) -> Result<Link, LinkedError> {
         let link = self.link(other.network()).await?;
-        link.ok_or_else(|| LinkedError::NotLinked(self.name.clone(), other.name.clone()))
+        let link = link.ok_or_else(|| LinkedError::NotLinked(self.name.clone(), other.name.clone()))?;
+        if other.genesis.is_bft() {
+            self.require_bft_links(self.governance().await?.level)?;
+        }
+        Ok(link)
+    }
+
+    /// Fails if this ledger, which is at `level`, would refuse every proof of a BFT ledger.
+    pub(super) fn require_bft_links(&self, level: Level) -> Result<(), LinkedError> {
+        if level < Level::BFT_LINKS {
+            return Err(LinkedError::NotUpgraded(self.name.clone(), Level::BFT_LINKS));
+        }
+        Ok(())
     }
 
     /// Sends one transaction for each change of voters in `certification`, and returns the link after them.

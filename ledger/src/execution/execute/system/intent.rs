@@ -94,7 +94,7 @@ impl IntentRule {
             ) => {
                 let status = own_status(intent.id(), state);
                 ensure(status == Some(IntentStatus::Prepared), Detail::NotPrepared)?;
-                let decided = learn_decision(intent, authority, here, state)?;
+                let decided = learn_decision(intent, authority, context, state)?;
                 ensure(decided == Some(*decision), Detail::NotProven)
             }
             _ => Err(Detail::Malformed),
@@ -150,7 +150,7 @@ fn check_decision(
     let (has_leg, own) = (others.remove(&here), own_status(id, state));
     let is_expired = context.header.time >= intent.deadline;
     let mut status_on = |(network, proof): &(NetworkId, ByteBuf)| {
-        let record = state.proven(*network, proof, &StatusRecord::key(id))?;
+        let record = state.proven(context, *network, proof, &StatusRecord::key(id))?;
         let record = StatusRecord::decode(&record).map_err(|_| Detail::NotProven)?;
         Ok::<_, Detail>(record.status)
     };
@@ -178,13 +178,15 @@ fn check_decision(
 fn learn_decision(
     intent: &Intent,
     authority: &Authority,
-    here: NetworkId,
+    context: RuleContext<'_>,
     state: &mut dyn TrialState,
 ) -> Result<Option<Decision>, Detail> {
-    let id = intent.id();
+    let (here, id) = (context.header.network, intent.id());
     let record = match (authority, here == intent.home) {
         (Authority::Home, true) => state.record(&decision_key(id)),
-        (Authority::Proof(proof), false) => Some(state.proven(intent.home, proof, &DecisionRecord::key(id))?),
+        (Authority::Proof(proof), false) => {
+            Some(state.proven(context, intent.home, proof, &DecisionRecord::key(id))?)
+        }
         (Authority::Request(sequence), false) => {
             let record = state.record(&request_key(*sequence)).unwrap_or_default();
             let action = Approved::<GovernanceRequest>::decode(&record).map(|found| found.request.action);

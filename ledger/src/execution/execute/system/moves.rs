@@ -58,7 +58,7 @@ impl MoveRule {
         let ring = state.record(&system_key(&ring_key)).unwrap_or_default();
         let ring = Ring::decode(&ring).map_err(|_| Detail::Malformed)?;
         let next = if self.step.kind == MoveKind::Freeze {
-            let their_ring = state.proven(*peer, &self.step.proof, &ring_key)?;
+            let their_ring = state.proven(context, *peer, &self.step.proof, &ring_key)?;
             ensure(Ring::decode(&their_ring).as_ref() == Ok(&ring), Detail::NotPlanned)?;
             let outgoing = self.step.record.outgoing.as_ref().ok_or(Detail::OutOfTurn)?;
             let planned = ring.buckets_of(*peer);
@@ -68,7 +68,7 @@ impl MoveRule {
             )?;
             own.after_freeze(*peer, &outgoing.buckets)
         } else {
-            let theirs = state.proven(*peer, &self.step.proof, &own_key)?;
+            let theirs = state.proven(context, *peer, &self.step.proof, &own_key)?;
             let theirs = ShardRecord::decode(&theirs).map_err(|_| Detail::NotProven)?;
             let is_target = own.outgoing.as_ref().is_some_and(|outgoing| outgoing.target == *peer);
             let is_confirmed = is_target && theirs.received_from(here) == own.sent;

@@ -89,10 +89,10 @@ pub(super) fn run_tests(file: &RuleFile, level: Level) -> Vec<TestView> {
     file.tests.iter().map(run).collect()
 }
 
-/// Runs the tests at the lowest level that the rules need, or at the highest if more pass there. Also returns a warning
-/// if the level decides a result.
+/// Runs the tests at the lowest level that the rules need, or at the last one that changed rules if more pass there.
+/// Also returns a warning if the level decides a result.
 fn run_at_best_level(file: &RuleFile) -> (Vec<TestView>, Option<String>) {
-    let mut runs = [file.rules.level(), Level::HIGHEST].map(|level| (level, run_tests(file, level)));
+    let mut runs = [file.rules.level(), Level::APPLICATIONS].map(|level| (level, run_tests(file, level)));
     runs.sort_by_key(|(_, tests)| tests.iter().filter(|test| !test.ok).count());
     let [(level, tests), (other_level, others)] = runs;
     let differing = tests.iter().zip(others).find(|(test, other)| test.ok && !other.ok);
