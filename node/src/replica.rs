@@ -131,6 +131,8 @@ pub struct Replica {
     committed: BlockId,
     /// The last height dispatched for execution. Invariant: `executed <= dispatched <= min(committed, durable)`.
     dispatched: Height,
+    /// The executed height when this node last proposed or accepted a block. See [`Self::must_pace`].
+    paced_from: Height,
     /// The number of log writes in flight.
     unsynced: usize,
     execution_quorum: ExecutionQuorum,
@@ -202,6 +204,7 @@ impl Replica {
             peer_levels: BTreeMap::new(),
             chain,
             governance: LogGovernance::new(governance.clone()),
+            paced_from: Height::ZERO,
             unsynced: 0,
             execution_quorum,
             executed_time,
@@ -518,8 +521,12 @@ impl Replica {
                     upto.height >= self.committed.height,
                     "the engine's commit height decreased"
                 );
-                self.committed = upto;
                 self.chain.discard_below(upto.height);
+                if self.is_bft() && upto.term > self.committed.term {
+                    // The validator can now skip the blocks of earlier terms.
+                    out.push(Action::Recall(Arc::clone(self.chain.committed_tip())));
+                }
+                self.committed = upto;
             }
             Output::Fetch {
                 fetch,

@@ -40,6 +40,9 @@ use crate::protocol::block::{ChainBlock, clamp_commit, decode_vote_entries, take
 use crate::protocol::peer::BlockBytes;
 use crate::validation::signature_cache::SignatureCache;
 
+/// A batch of this many signatures takes a few milliseconds to verify.
+const SMALL_BATCH: usize = 128;
+
 /// The reason why a peer's message is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum ValidationError {
@@ -131,7 +134,7 @@ pub struct MessageValidator {
     startup_tip: Arc<ChainTip>,
     /// The local tip. It is kept outside the cache, so that its children can always be validated.
     local_tip: Arc<ChainTip>,
-    /// The block at which the leader's chain was last found to match the local chain.
+    /// The block at which the leader's chain was last found to match the local chain. With BFT, a committed block.
     match_point: Arc<ChainTip>,
     /// Headers of branches that compete with the local chain.
     forks: ForkTracker,
@@ -452,6 +455,11 @@ impl MessageValidator {
     /// Verifies all signatures in one batch. If that fails, verifies them again to find the invalid one.
     fn verify_signatures(&self, blocks: &[Block], proposers: &ProposerSignatures) -> Result<(), ValidationError> {
         let transactions: Vec<_> = blocks.iter().flat_map(Block::transactions).collect();
+        let invalid_block = |(height, fault)| ValidationError::Fault { height, fault };
+        // Any peer may send blocks of a BFT chain, so a forged one must not cost a large batch.
+        if self.startup_tip.header().is_bft() && transactions.len() > SMALL_BATCH {
+            proposers.check().map_err(invalid_block)?;
+        }
         let cached = self.signatures.known(&transactions);
         let blocks: Vec<&Block> = blocks.iter().collect();
         let mut is_cached = cached.iter().copied();
@@ -460,7 +468,6 @@ impl MessageValidator {
             return Ok(());
         }
         let mut is_cached = cached.into_iter();
-        let invalid_block = |(height, fault)| ValidationError::Fault { height, fault };
         proposers.check().map_err(invalid_block)?;
         Ok(signatures::check_unverified(&blocks, |_| {
             is_cached.next().unwrap_or(false)

@@ -178,6 +178,7 @@ impl Replica {
                     "refused a block that names uncertified results, or needs a protocol level that this node lacks"),
             }
             let (block, has_passed) = (block.id(), verdict == Verdict::Pass);
+            self.restart_pacing();
             self.step_bft(context, BftInput::Checked { block, has_passed }, out);
         }
     }
@@ -211,8 +212,20 @@ impl Replica {
         }
         let time = self.time(context.now);
         let is_ahead = header.time != parent.time && header.time.since(time) > MAX_TIME_AHEAD_MS;
-        let is_behind = time.since(header.time) > self.timing.scaled(MAX_TIME_BEHIND_MS)
-            && has_expiring_items(&block.block().body().items);
-        (!is_ahead && !is_behind).then_some(Verdict::Pass)
+        // An earlier time would make a transaction with a long lifetime fail for good, so that gets less slack.
+        let latest = block.tip()?.membership().parameters.end_of_lifetime(header.time);
+        let outlives = block
+            .block()
+            .transactions()
+            .iter()
+            .any(|each| each.body().expires_at > latest);
+        let max_behind_ms = self.timing.scaled(if outlives {
+            MAX_TIME_AHEAD_MS
+        } else {
+            MAX_TIME_BEHIND_MS
+        });
+        let is_behind = time.since(header.time) > max_behind_ms && has_expiring_items(&block.block().body().items);
+        let is_paced = !block.is_opening() && self.must_pace(header.height);
+        (!is_ahead && !is_behind && !is_paced).then_some(Verdict::Pass)
     }
 }

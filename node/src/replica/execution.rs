@@ -5,12 +5,34 @@
 use quipu_consensus::engine::Role;
 use quipu_consensus::input::Input;
 use quipu_consensus::message::ExecutionReport;
+use quipu_crypto::id::Height;
 
 use super::{Action, ExecutedBlock, Replica, StepContext};
 use crate::limits::EXECUTION_QUEUE_BLOCKS;
 use crate::protocol::block::to_configuration;
 
+/// On a BFT chain, blocks that are further than this above a node's execution are paced.
+const MAX_BACKLOG_BLOCKS: u64 = 32;
+/// A node executes this many blocks for each paced one. With one, a leader could still outrun all honest voters by asking
+/// them in turn, because it needs only `f + 1` of their `2f + 1` signatures.
+const EXECUTED_PER_PACED_BLOCK: u64 = 2;
+
 impl Replica {
+    /// Whether a block at `height` must wait for this node's execution before the node proposes or prepares it. A backlog
+    /// slows the chain but never stops it, because a lying leader can give the slowest voter any backlog.
+    pub(super) fn must_pace(&self, height: Height) -> bool {
+        let executed = self.execution_quorum.executed_height();
+        self.is_bft()
+            && height.since(executed) > MAX_BACKLOG_BLOCKS
+            && executed.since(self.paced_from) < EXECUTED_PER_PACED_BLOCK
+            && executed < self.committed.height
+    }
+
+    /// Records that this node has proposed or accepted a block.
+    pub(super) fn restart_pacing(&mut self) {
+        self.paced_from = self.execution_quorum.executed_height();
+    }
+
     /// Dispatches the blocks that are committed and locally durable, up to [`EXECUTION_QUEUE_BLOCKS`] ahead of
     /// execution.
     pub(super) fn dispatch_execution(&mut self, out: &mut Vec<Action>) {

@@ -23,7 +23,12 @@ impl LogGovernance {
     }
 
     pub(super) fn at_tip(&self) -> &Governance {
-        self.changes.last().map_or(&self.base, |(_, governance)| governance)
+        self.at(Height::MAX)
+    }
+
+    fn at(&self, height: Height) -> &Governance {
+        let last = self.changes.iter().rfind(|(changed, _)| *changed <= height);
+        last.map_or(&self.base, |(_, governance)| governance)
     }
 
     pub(super) fn on_append(&mut self, block: &ChainBlock) {
@@ -55,9 +60,17 @@ impl Replica {
 
     /// The level of the last valid upgrade in the log, committed or not. The caller must disconnect the peers below it
     /// before it carries out the replica's actions.
+    ///
+    /// On a BFT chain only a committed upgrade counts. Otherwise a leader could split the voters with one that they could
+    /// then neither commit nor truncate.
     #[must_use]
     pub fn required_level(&self) -> Level {
-        self.governance.at_tip().level()
+        let height = if self.is_bft() {
+            self.committed.height
+        } else {
+            Height::MAX
+        };
+        self.governance.at(height).level()
     }
 
     /// Records the highest level that `peer` has reported on `session`. It counts while that session is up.

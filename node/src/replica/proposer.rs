@@ -229,7 +229,7 @@ impl Replica {
     pub(super) fn propose_due_blocks(&mut self, context: &mut StepContext<'_>, out: &mut Vec<Action>) {
         while self.role == Role::Leader && !self.stopping {
             let Some(proposal) = self.engine.proposal() else { return };
-            if proposal.opening || !self.is_block_due(context) {
+            if proposal.opening || self.must_pace(proposal.parent.height.next()) || !self.is_block_due(context) {
                 return;
             }
             let time = self.block_time(context);
@@ -330,6 +330,7 @@ impl Replica {
         } else {
             self.request_signatures_if_due(context.now);
         }
+        self.restart_pacing();
         let awaited_by = self.proposer.awaiting.clone();
         if self.mempool.is_empty() {
             self.proposer.awaiting.clear();

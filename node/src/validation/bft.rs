@@ -15,15 +15,21 @@ use quipu_crypto::signature;
 use quipu_ledger::block::Block;
 use quipu_ledger::certificate::CommitStatement;
 use quipu_ledger::evidence::SignedHeader;
+use quipu_ledger::limits::MAX_BLOCK_BYTES;
 use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::rules::{Ancestors, ChainTip};
 
 use super::{CommitSignature, MessageValidator, ValidationError};
+use crate::limits::ENGINE_SETTINGS;
 use crate::membership::keyring::voter_keys;
 use crate::protocol::bft::{phase_digest, to_signature_entries};
 use crate::protocol::block::ChainBlock;
 use crate::protocol::peer::{BlockBytes, PeerFrame};
 use crate::protocol::peer_v3::PeerFrameV3;
+
+/// The limit of the encoded blocks in one message. It leaves room for their framing.
+const MAX_BRANCH_BYTES: usize = MAX_BLOCK_BYTES + MAX_BLOCK_BYTES / 8;
+const _: () = assert!(ENGINE_SETTINGS.append_bytes <= MAX_BLOCK_BYTES as u64);
 
 impl MessageValidator {
     /// Like [`Self::validate_v3`], and also for BFT messages, which depend on their sender.
@@ -49,11 +55,13 @@ impl MessageValidator {
             PeerFrame::Engine(Message::Want(_) | Message::Found(_))
             | PeerFrame::Forward(_)
             | PeerFrame::Clock { .. }
-            | PeerFrame::Expire { .. }
             | PeerFrame::Certified { .. } => false,
+            // Only the leader serves this. At any other node, an early time would hide the one that a client waits for.
+            PeerFrame::Expire { .. } if self.local_tip.header().proposer == self.slot => false,
             PeerFrame::Engine(_)
             | PeerFrame::ReadIndex { .. }
             | PeerFrame::ReadHeight { .. }
+            | PeerFrame::Expire { .. }
             | PeerFrame::Busy { .. }
             | PeerFrame::Signed { .. } => self.startup_tip.header().is_bft(),
         }
@@ -73,7 +81,10 @@ impl MessageValidator {
             BftMessage::Certified(certificate) => self.validate_quorum(stored, certificate)?,
             BftMessage::Propose(branch) | BftMessage::Blocks(branch) => {
                 let max_blocks = if is_proposal { 1 } else { MAX_BRANCH_BLOCKS };
-                branch.blocks.len() <= max_blocks && branch.certificates.len() <= MAX_BRANCH_CERTIFICATES
+                let bytes: usize = branch.blocks.iter().map(|block| block.as_slice().len()).sum();
+                branch.blocks.len() <= max_blocks
+                    && bytes <= MAX_BRANCH_BYTES
+                    && branch.certificates.len() <= MAX_BRANCH_CERTIFICATES
             }
             BftMessage::Proposed(_)
             | BftMessage::Fetch(_)
@@ -96,7 +107,13 @@ impl MessageValidator {
         for bytes in branch.blocks {
             let block = Block::decode(bytes.as_slice())?;
             let header = block.header();
-            if !is_proposal || (header.proposer == from && header.term >= self.local_tip.id().term) {
+            // A former leader could sign any number of valid blocks, only to have them verified.
+            let oldest = if is_proposal {
+                &self.local_tip
+            } else {
+                &self.match_point
+            };
+            if header.term >= oldest.id().term && (!is_proposal || header.proposer == from) {
                 decoded.push(Ok((block, bytes)));
             } else if let Some(received) = SignedHeader::of(&block) {
                 self.observe_header(stored, &received, block.hash());
