@@ -87,6 +87,7 @@ const MUTANTS: &[(Mutant, Network, Condition)] = &[
 #[test]
 fn two_short_terms_are_safe() {
     exhaust(four_voters(&[1, 2]), VIOLATIONS, &[LEADER_CHANGES, EQUIVOCATIONS]);
+    exhaust(four_voters(&[2, 1]), VIOLATIONS, &[LEADER_CHANGES, &[TRUNCATION]]);
     exhaust(five_voters(&[2]), VIOLATIONS, &[&[TRUNCATION]]);
 }
 

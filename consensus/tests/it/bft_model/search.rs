@@ -5,7 +5,7 @@ use stateright::{Checker, HasDiscoveries, Model, Path, Property};
 
 use super::block::Nodes;
 use super::properties::{ALL, Condition};
-use super::rules::{Network, Record, State, Step};
+use super::rules::{Mutant, Network, Record, State, Step};
 
 /// How often a random walk tries to take a step.
 const WALK_LENGTH: usize = 150;
@@ -32,10 +32,10 @@ impl Model for Network {
         match step {
             Step::Enter(_) if index > 0 => return None,
             Step::Enter(term) => {
+                (0..state.nodes.len()).for_each(|index| self.apply(&mut next, index, step));
                 next.blocks
                     .values_mut()
                     .for_each(|record| forget_ended_terms(self, term, record));
-                (0..state.nodes.len()).for_each(|index| self.apply(&mut next, index, step));
             }
             _ => self.apply(&mut next, index, step),
         }
@@ -55,8 +55,8 @@ fn forget_ended_terms(network: &Network, new_term: u8, record: &mut Record) {
     record.votes[..usize::from(new_term)].fill(0);
     if !network.is_prepared(record) {
         record.prepares = 0;
-    } else if network.liars == 1 {
-        // With more liars, certificates of one term may conflict, and these signers would be accused.
+    } else if network.liars == 1 && network.mutant != Some(Mutant::PrepareAfterTerm) {
+        // Otherwise a conflicting block of this term may have signers too, and they would be accused falsely.
         record.prepares = Nodes::MAX;
     }
     if !network.is_committed(record) {
