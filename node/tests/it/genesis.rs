@@ -2,8 +2,9 @@
 
 use quipu_crypto::id::{Incarnation, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
-use quipu_genesis::{Genesis, NodeFile, ceremony, development};
-use quipu_ledger::membership::{Membership, NodeRole};
+use quipu_genesis::{Genesis, GenesisDocument, NodeFile, ceremony, development};
+use quipu_ledger::block::BFT_HEADER_VERSION;
+use quipu_ledger::membership::NodeRole;
 
 /// The time of the genesis.
 pub(crate) const BEGIN_MS: u64 = 1_800_000_000_000;
@@ -25,17 +26,29 @@ impl Founding {
 
     /// Like [`Self::new`], with certificates enabled or disabled.
     pub(crate) fn with(count: u8, certificates: bool) -> Self {
-        Self::edited(count, |membership| membership.parameters.certificates = certificates)
+        Self::edited(count, |document| {
+            document.membership.parameters.certificates = certificates;
+        })
     }
 
     /// Creates a genesis with `voters` voters, and a learner as the last node.
     pub(crate) fn with_learner(voters: u8) -> Self {
-        Self::edited(voters + 1, |membership| {
-            membership.nodes[usize::from(voters)].role = NodeRole::Learner;
+        Self::edited(voters + 1, |document| {
+            document.membership.nodes[usize::from(voters)].role = NodeRole::Learner;
         })
     }
 
-    fn edited(count: u8, edit: impl FnOnce(&mut Membership)) -> Self {
+    /// Creates the genesis of a BFT chain. The learners are the last nodes.
+    pub(crate) fn bft(voters: u8, learners: u8) -> Self {
+        Self::edited(voters + learners, |document| {
+            document.format = BFT_HEADER_VERSION;
+            for node in &mut document.membership.nodes[voters.into()..] {
+                node.role = NodeRole::Learner;
+            }
+        })
+    }
+
+    fn edited(count: u8, edit: impl FnOnce(&mut GenesisDocument)) -> Self {
         let client = SecretKey::from_seed([200; 32]);
         let keys: Vec<SecretKey> = (1..=count).map(|n| SecretKey::from_seed([n; 32])).collect();
         let nodes: Vec<NodeFile> = (1..=count)
@@ -50,7 +63,7 @@ impl Founding {
         let administrator = SecretKey::from_seed([201; 32]);
         let mut document =
             development::genesis("test", TimeMs(BEGIN_MS), &nodes, &administrator, client.public()).unwrap();
-        edit(&mut document.membership);
+        edit(&mut document);
         document.approvals.clear();
         ceremony::sign(&mut document, development::ORGANISATION, &administrator).unwrap();
         let genesis = ceremony::require_complete(&document).unwrap();

@@ -31,6 +31,7 @@ pub(crate) struct History {
     pub(crate) blocks: BTreeMap<Hash, ChainBlock>,
     pub(crate) signers: BTreeMap<Hash, BTreeSet<usize>>,
     pub(crate) computed: Vec<(usize, ExecutionCommitment)>,
+    pub(super) bft: bft::SentSignatures,
 }
 
 impl History {
@@ -107,8 +108,12 @@ impl Cluster {
 
     /// A block of the liar. Its header repeats the parent's term, time and execution commitment, before `edit`.
     pub(crate) fn forge(&mut self, parent: &ChainTip, items: Items, edit: impl FnOnce(&mut Header)) -> ChainBlock {
-        let (liar, below, certificate) = (self.liar().node, parent.header(), None);
-        let body = Body { items, certificate };
+        let certificate = None;
+        self.forge_body(parent, Body { items, certificate }, edit)
+    }
+
+    pub(super) fn forge_body(&mut self, parent: &ChainTip, body: Body, edit: impl FnOnce(&mut Header)) -> ChainBlock {
+        let (liar, below) = (self.liar().node, parent.header());
         let mut header = parent.next(below.term, below.time, self.slot(liar), below.executed, &body);
         edit(&mut header);
         let block = rules::seal(header, body, self.key(liar)).unwrap();

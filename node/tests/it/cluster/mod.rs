@@ -1,5 +1,6 @@
 //! Harness: a single-threaded cluster of replicas on real stores. Each action is performed immediately or queued.
 
+pub(crate) mod bft;
 mod change;
 pub(crate) mod liar;
 mod look;
@@ -10,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use quipu_client::protocol::{ChangeRejection, Rejection, TransactionStatus};
+use quipu_consensus::bft_message::QuorumCertificate;
 use quipu_consensus::engine::{EngineKind, EngineSettings};
 use quipu_consensus::input::{Entropy, PersistSeq, SessionId, Tick};
 use quipu_consensus::message::{Append, Message};
@@ -76,10 +78,14 @@ struct Running {
     stored: CorruptionReporter,
     executor: Executor,
     durable: Option<PersistSeq>,
+    /// The BFT engine's locks, until their writes are performed.
+    locks: BTreeMap<PersistSeq, QuorumCertificate>,
     gated: VecDeque<(PersistSeq, Slot, SessionId, bytes::Bytes)>,
     evidence: EvidenceFiles,
     /// Blocks that wait for an executor that stands still.
     stalled: Option<VecDeque<(Height, Option<Block>)>>,
+    /// Writes that wait for a disk that stands still.
+    unwritten: Option<VecDeque<Action>>,
 }
 
 /// What a node does with transactions that a peer forwards.
@@ -143,6 +149,8 @@ pub(crate) struct Cluster {
     pub(crate) refusals: HashMap<Ticket, String>,
     /// The tickets of the submitted upgrades, which may be refused or rejected.
     upgrades: BTreeSet<Ticket>,
+    /// On a BFT chain: the response to the last membership request.
+    pub(crate) change_outcome: Option<Result<Height, ChangeRejection>>,
     pub(crate) engines: Engines,
     entropy: Seeded,
 }
@@ -205,6 +213,7 @@ impl Cluster {
             levels: BTreeMap::new(),
             refusals: HashMap::new(),
             upgrades: BTreeSet::new(),
+            change_outcome: None,
             engines,
             entropy: Seeded(7),
         };
@@ -230,13 +239,14 @@ impl Cluster {
         let member = self.membership().node(slot).unwrap().clone();
         let dir = self.members[node].dir.path().join("data");
         let store = if dir.exists() {
-            Store::open(&dir).unwrap()
+            Store::open_with(&dir, &fixture::small_store()).unwrap()
         } else {
-            Store::create(
+            Store::create_with(
                 &dir,
                 self.genesis.network_id(),
                 &self.genesis.block(),
                 member.incarnation,
+                &fixture::small_store(),
             )
             .unwrap()
         };
@@ -268,8 +278,10 @@ impl Cluster {
             store,
             executor,
             durable: None,
+            locks: BTreeMap::new(),
             gated: VecDeque::new(),
             stalled: None,
+            unwritten: None,
         });
         for other in 0..self.members.len() {
             if other != node && self.members[other].running.is_some() {
@@ -340,17 +352,50 @@ impl Cluster {
     /// The executor of a node stands still until [`Self::resume_execution`].
     pub(crate) fn stall_execution(&mut self, node: usize) {
         let running = self.members[node].running.as_mut().unwrap();
-        running.stalled = Some(VecDeque::new());
+        running.stalled.get_or_insert_default();
     }
 
     /// The executor of a node goes on with what waits for it.
     pub(crate) fn resume_execution(&mut self, node: usize) {
         let running = self.members[node].running.as_mut().unwrap();
         let mut events = VecDeque::new();
-        for (height, block) in running.stalled.take().unwrap() {
+        for (height, block) in running.stalled.take().unwrap_or_default() {
             self.perform(node, Action::Execute { height, block }, &mut events);
         }
         events.into_iter().for_each(|event| self.handle(node, event));
+        self.deliver();
+    }
+
+    /// An executor that stands still executes one block.
+    pub(crate) fn execute_one(&mut self, node: usize) {
+        let running = self.members[node].running.as_mut().unwrap();
+        let rest = running.stalled.as_mut().unwrap().split_off(1);
+        self.resume_execution(node);
+        self.members[node].running.as_mut().unwrap().stalled = Some(rest);
+    }
+
+    /// The disk of a node stands still until [`Self::resume_disk`]. A crash loses the writes that wait for it.
+    pub(crate) fn stall_disk(&mut self, node: usize) {
+        self.members[node]
+            .running
+            .as_mut()
+            .unwrap()
+            .unwritten
+            .get_or_insert_default();
+    }
+
+    /// The disk of a node performs at most `count` of the waiting writes, and stands still again if any are left.
+    pub(crate) fn resume_disk(&mut self, node: usize, count: u64) {
+        for _ in 0..count {
+            let unwritten = &mut self.members[node].running.as_mut().unwrap().unwritten;
+            let Some(write) = unwritten.as_mut().and_then(VecDeque::pop_front) else {
+                *unwritten = None;
+                break;
+            };
+            let mut events = VecDeque::new();
+            self.perform_now(node, write, &mut events);
+            events.into_iter().for_each(|event| self.handle(node, event));
+        }
         self.deliver();
     }
 
@@ -407,10 +452,14 @@ impl Cluster {
 
     /// A new transaction of the client.
     pub(crate) fn sign(&mut self, operation: Operation) -> SignedTransaction {
+        self.sign_lasting(operation, 60_000)
+    }
+
+    pub(crate) fn sign_lasting(&mut self, operation: Operation, lifetime_ms: u64) -> SignedTransaction {
         self.tickets += 1;
         let mut nonce = [0; 16];
         nonce[..8].copy_from_slice(&self.tickets.to_le_bytes());
-        let (network, expires_at) = (self.genesis.network_id(), TimeMs(BEGIN_MS + self.now + 60_000));
+        let (network, expires_at) = (self.genesis.network_id(), TimeMs(BEGIN_MS + self.now + lifetime_ms));
         let body = TransactionBody {
             nonce,
             ..fixture::body_of(&self.client, network, expires_at, vec![operation])
@@ -470,7 +519,11 @@ impl Cluster {
 
     /// A client of `node` asks for a block of the present time, as it does for a fresh proof.
     pub(crate) fn ask_for_block(&mut self, node: usize) {
-        self.handle(node, Event::Expire { time: self.time() });
+        self.ask_for_block_at(node, self.time());
+    }
+
+    pub(crate) fn ask_for_block_at(&mut self, node: usize, time: TimeMs) {
+        self.handle(node, Event::Expire { time });
     }
 
     fn handle(&mut self, node: usize, event: Event) {
@@ -498,6 +551,7 @@ impl Cluster {
             }
             running.replica.advance(&mut moment, &mut actions);
             running.replica.sign(&mut actions);
+            running.locks.extend(running.replica.take_locks());
             for action in actions {
                 self.perform(node, action, &mut events);
             }
@@ -505,22 +559,36 @@ impl Cluster {
     }
 
     fn perform(&mut self, node: usize, action: Action, events: &mut VecDeque<Event>) {
+        let running = self.members[node].running.as_mut().unwrap();
+        if let Action::Persist { operations, .. } = &action {
+            for operation in operations {
+                self.history.record(node, operation);
+                if let LogOperation::Append(blocks) = operation {
+                    blocks.iter().for_each(|block| {
+                        running
+                            .inspector
+                            .on_tip_update(TipUpdate::Ends(ValidatedBlock::of(block).unwrap()));
+                    });
+                }
+            }
+        }
+        match (&action, &mut running.unwritten) {
+            (Action::Persist { .. } | Action::Certify(_), Some(unwritten)) => unwritten.push_back(action),
+            _ => self.perform_now(node, action, events),
+        }
+    }
+
+    fn perform_now(&mut self, node: usize, action: Action, events: &mut VecDeque<Event>) {
         let member = &mut self.members[node];
         let running = member.running.as_mut().unwrap();
         match action {
             Action::Persist { seq, operations, sync } => {
-                for operation in &operations {
-                    self.history.record(node, operation);
-                    if let LogOperation::Append(blocks) = operation {
-                        blocks.iter().for_each(|block| {
-                            running
-                                .inspector
-                                .on_tip_update(TipUpdate::Ends(ValidatedBlock::of(block).unwrap()));
-                        });
-                    }
-                }
                 let changes: Vec<LogChange> = operations.into_iter().flat_map(log_writer::to_log_changes).collect();
-                running.store.write_log(&changes, sync).unwrap();
+                let lock = running.locks.remove(&seq).map(|lock| codec::encode(&lock));
+                running
+                    .store
+                    .write_log_with_lock(&changes, lock.as_deref(), sync)
+                    .unwrap();
                 running.durable = Some(seq);
                 events.push_back(Event::Persisted { seq });
                 let due: Vec<_> = running
@@ -600,6 +668,7 @@ impl Cluster {
                 ticket,
                 outcome: Err(ChangeRejection::Invalid(reason)),
             } if self.upgrades.contains(&ticket) => assert_eq!(self.refusals.insert(ticket, reason), None),
+            Action::Changed { outcome, .. } if self.genesis.is_bft() => self.change_outcome = Some(outcome),
             Action::Changed { outcome, .. } => assert!(outcome.is_ok(), "the change does not begin: {outcome:?}"),
             Action::Certify(certificate) => {
                 running
@@ -638,6 +707,9 @@ impl Cluster {
             let to = self.index(to);
             assert_ne!(self.levels.get(&to), Some(&Level::INITIAL), "it cannot decode this");
             return self.wires.push_back((node, to, session, frame));
+        }
+        if let Some(message) = bft::decode(&frame) {
+            self.record_bft(node, to, message);
         }
         if PeerFrameV3::is_marked(&frame) {
             return self.wires.push_back((node, self.index(to), session, frame));

@@ -88,7 +88,7 @@ impl Cluster {
         }
         let slot = self.slot(from);
         let running = self.members[to].running.as_mut().unwrap();
-        let validated = running.inspector.validate_v3(&running.stored, frame);
+        let validated = running.inspector.validate_v3_from(&running.stored, slot, frame);
         self.hear_of_lies(to);
         match validated {
             Ok(Some(frame)) => self.step(to, |replica, context, actions| {

@@ -1,5 +1,7 @@
-//! What one dishonest node can and cannot do, on both engines. `docs/security.md` claims what these tests show.
+//! What one dishonest node can and cannot do, with Raft and Paxos; `bft` has the third engine. `docs/security.md`
+//! claims what these tests show.
 
+mod bft;
 mod receipts;
 mod requests;
 mod seeded;

@@ -13,18 +13,18 @@ use quipu_testkit::{by_tier, first_seed, number};
 use super::*;
 use crate::cluster::put_operation;
 
-fn pick<T: Clone>(random: &mut SimRng, items: &[T]) -> T {
+pub(super) fn pick<T: Clone>(random: &mut SimRng, items: &[T]) -> T {
     items[random.between(0, items.len() as u64 - 1) as usize].clone()
 }
 
 /// Leaves a number as it is, or moves it a little or very far.
-fn bend(random: &mut SimRng, number: &mut u64) {
+pub(super) fn bend(random: &mut SimRng, number: &mut u64) {
     let near = number.saturating_add(random.between(0, 6)).saturating_sub(3);
     *number = pick(random, &[*number, *number, *number, near, near, 0, u64::MAX]);
 }
 
 /// Falsifies a frame of the liar's replica. Its campaigns are dropped unless it `may_lead`.
-fn falsify(random: &mut SimRng, bytes: Bytes, may_lead: bool) -> Option<Bytes> {
+pub(super) fn falsify(random: &mut SimRng, bytes: Bytes, may_lead: bool) -> Option<Bytes> {
     let lies = random.chance(200);
     let mut bend_all = |numbers: &mut [&mut u64]| {
         for number in numbers.iter_mut().filter(|_| lies) {
@@ -310,8 +310,13 @@ fn run_seed(seed: u64) -> Vec<&'static str> {
 
 #[test]
 fn seeds_with_a_lying_node_keep_what_the_security_page_claims() {
+    run_seeds(by_tier(12, 200), run_seed);
+}
+
+/// Runs `count` seeds, and prints in how many each fact held.
+pub(super) fn run_seeds(count: u64, run_seed: fn(u64) -> Vec<&'static str>) {
     let (mut totals, mut failed) = (BTreeMap::<_, u64>::new(), Vec::new());
-    for seed in (first_seed()..).take(number("QUIPU_SEEDS", by_tier(12, 200)) as usize) {
+    for seed in (first_seed()..).take(number("QUIPU_SEEDS", count) as usize) {
         match std::panic::catch_unwind(|| run_seed(seed)) {
             Ok(facts) => facts.into_iter().for_each(|fact| *totals.entry(fact).or_default() += 1),
             Err(_) => failed.push(seed),
