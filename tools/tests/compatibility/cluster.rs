@@ -9,7 +9,7 @@ use crate::fixture::{Fixture, store_format};
 use crate::run::network::listed;
 use crate::run::{daemon, number, text};
 
-/// The nodes of the fixtures of a release. The fixture of level 1 has only the first.
+/// The nodes of the fixtures of a release. The fixture of level 1 has only the first, and that of BFT has a fourth.
 pub(crate) const NODES: [&str; 3] = ["node1", "node2", "node3"];
 
 /// Running nodes. Dropping the cluster kills them.
@@ -29,7 +29,7 @@ impl<'a> Cluster<'a> {
             nodes: Vec::new(),
             addresses: fixture.lock_addresses(),
         };
-        for name in NODES {
+        for name in NODES.into_iter().chain(["node4"]) {
             let dir = format!("{folder}/{name}");
             if fixture.path(&dir).exists() {
                 cluster.start_node(&dir);

@@ -49,6 +49,7 @@ archives! {
     store_5_6_5be288a = ("5be288a-store-5-6", 2);
     services_5be288a = ("5be288a-services", 2);
     level_6 = ("4dd8a8c-level-6", 2);
+    bft = ("65c7a27-bft", 3);
 }
 
 /// A private copy of one archive. `make-fixtures.sh` lists its contents.

@@ -4,6 +4,7 @@
 //! smaller files (`files`). `make-fixtures.sh` describes the fixtures and how to add more. `level_1` does the same for
 //! an upgraded chain, and `levels_2_3` for linked ledgers, shards and archive peers. `services` continues with a
 //! vault, a gateway's directory and a mirror. `forged` changes a chain as dishonest voters would.
+//! `bft` has chain format 3 and protocol level 7.
 //!
 //! The full tier (`released`) also runs the released programs themselves against today's nodes.
 //!
@@ -41,6 +42,7 @@ macro_rules! test_fixtures {
 }
 
 mod archives;
+mod bft;
 mod cluster;
 mod copies;
 mod files;

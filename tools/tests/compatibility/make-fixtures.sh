@@ -3,10 +3,10 @@
 #
 # Usage: make-fixtures.sh KIND PROGRAMS RELEASE [FORMAT...]
 #   KIND      raft or paxos: three nodes with that engine at level 0, as described below
-#             level-1, levels-2-3, level-4, level-5, level-6, store-5-6 or services: as described in the script of that name
+#             level-1, levels-2-3, level-4, level-5, level-6, store-5-6, services or bft: see the script of that name
 #   PROGRAMS  folder with the `quipu` and `quipu-node` of that release
 #   RELEASE   its abbreviated commit hash
-#   FORMAT    chain formats to create (default: 2, the only one for levels-2-3)
+#   FORMAT    chain formats to create (default: 2, the only one for levels-2-3; bft has only 3)
 #
 # Needs jq, GNU tar, and Python with blake3 and cryptography: the CLI cannot sign deletes or multi-key transactions, so
 # the Python client signs those. Put the release's tools/clients/python on PYTHONPATH to use it instead of today's.
@@ -37,6 +37,7 @@ case $kind in
     level-5) subnet=60 create=create_level_5_fixture ;;
     services) subnet=70 create=create_services_fixture ;;
     level-6) subnet=80 create=create_level_6_fixture ;;
+    bft) subnet=90 create=create_bft_fixture ;;
     *) echo "usage: make-fixtures.sh KIND PROGRAMS RELEASE [FORMAT...]; its first lines list the kinds" >&2; exit 2 ;;
 esac
 programs=$(cd "${2:?give the folder with the programs}" && pwd)

@@ -9,6 +9,7 @@
 
 mod agent;
 mod archive;
+mod bft;
 mod cli;
 mod clients;
 mod differential;

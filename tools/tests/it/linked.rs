@@ -1,5 +1,6 @@
 //! Intents and shards on real ledgers.
 
+mod bft;
 mod faults;
 pub(crate) mod give_up;
 mod intents;

@@ -38,6 +38,8 @@ pub(crate) const ALL: [Release; 3] = [
         commit: "cee339a",
         store_format: 3,
         skipped_tests: &[
+            "released::bft::a_released_ledger_",
+            "released::bft::the_released_services_",
             "released::differential::",
             "released::level_6::",
             "released::linked::",
@@ -47,8 +49,13 @@ pub(crate) const ALL: [Release; 3] = [
     Release {
         commit: "f71a5ca",
         store_format: 3,
-        // These need a release that does not know protocol levels, or one of level 5.
-        skipped_tests: &["released::levels::", "released::system::", "released::level_6::"],
+        // These need a release that does not know protocol levels, or one of level 5 with its services.
+        skipped_tests: &[
+            "released::levels::",
+            "released::system::",
+            "released::level_6::",
+            "released::bft::the_released_services_",
+        ],
     },
     LATEST,
 ];
