@@ -10,7 +10,8 @@
 //! controls how soon it gives up on one node.
 //!
 //! On a BFT chain, a client from [`Client::for_network`] prefers the nodes of its own organisation, and never moves to
-//! the leader. It also gives a transaction to the next node after two seconds without a result, or if a node is busy.
+//! the leader. After each two seconds without a result, it also gives a transaction to the next node. While one of its own
+//! nodes is connected, it takes an outcome from the others only with a receipt.
 //!
 //! # Errors
 //!
@@ -32,6 +33,7 @@ mod block_reader;
 pub(crate) mod claims;
 mod connection;
 mod contacts;
+mod copies;
 mod dial;
 mod expiry;
 mod journal;
@@ -533,7 +535,13 @@ impl Client {
             returns_busy,
             ..RoutedRequest::new(&body, None)
         };
-        let response = self.run_request(request, timeout).await;
+        let affinity = self.router().affinity;
+        let response = match affinity {
+            Affinity::OwnNodes { count: 1.. } => {
+                Box::pin(self.submit_with_copies(transaction.id(), request, timeout)).await
+            }
+            _ => self.run_request(request, timeout).await,
+        };
         self.router().search_if_due(true);
         response
     }

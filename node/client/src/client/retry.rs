@@ -198,8 +198,8 @@ impl<'a> RetryState<'a> {
     }
 
     /// Whether retrying is pointless: at least one node has refused for a permanent reason, and all others have done
-    /// the same, are unreachable or have an unexpected key. Called after each round over all nodes.
-    pub(crate) fn should_give_up(&self) -> bool {
+    /// the same, are unreachable or have an unexpected key. Called after each round over the first `count` nodes.
+    pub(crate) fn should_give_up(&self, count: usize) -> bool {
         let has_refused = |state: &NodeAttemptState| {
             matches!(
                 state,
@@ -216,7 +216,8 @@ impl<'a> RetryState<'a> {
                     NodeAttemptState::Unreachable(_) | NodeAttemptState::KeyMismatch(_)
                 )
         };
-        self.nodes.iter().all(|(_, state)| has_failed(state)) && self.nodes.iter().any(|(_, state)| has_refused(state))
+        let states = || self.nodes.iter().take(count).map(|(_, state)| state);
+        states().all(has_failed) && states().any(has_refused)
     }
 
     /// The result for the caller when the deadline has passed or retrying is pointless.

@@ -42,7 +42,7 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Deadline of each request of a search. It allows for overloaded nodes.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// On a BFT chain, how long one node may hold a transaction before the next gets it too. It doubles with each round.
-const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Replaces a deadline that would overflow `Instant`.
 const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -140,8 +140,16 @@ impl RequestRouter {
     ) -> Result<ResponseBody, RoutingError> {
         let mut request = EncodedRequest::new(request, attempts.returns_busy());
         let mut timed_out = false;
-        let may_be_censored = self.affinity != Affinity::Leader && request.is_submission && self.nodes.len() > 1;
-        let mut patience = may_be_censored.then_some(SUBMISSION_TIMEOUT);
+        let may_be_censored = self.affinity != Affinity::Leader && request.is_submission;
+        // The request goes only to this many of the first nodes.
+        let eligible = || {
+            if may_be_censored {
+                self.trusted_with_submissions()
+            } else {
+                self.nodes.len()
+            }
+        };
+        let mut patience = SUBMISSION_TIMEOUT;
         let mut backoff = INITIAL_BACKOFF;
         let mut index = self.preferred.load(Ordering::Relaxed);
         if !self.nodes.get(index).is_none_or(RemoteNode::is_connected) {
@@ -156,21 +164,24 @@ impl RequestRouter {
         }
         let mut nodes_tried = 0_usize;
         loop {
-            let node = self.nodes.get(index).or_else(|| self.nodes.first());
-            let node = node.ok_or(RoutingError::GaveUp)?;
+            let count = eligible();
+            index = if index < count { index } else { 0 };
+            let node = self.nodes.get(index).ok_or(RoutingError::GaveUp)?;
             // The request timeout is not enough, because a dishonest node can postpone it with other responses.
-            let attempt_deadline = patience.map_or(deadline, |patience| instant_after(patience).min(deadline));
+            let attempt_deadline = if may_be_censored && count > 1 {
+                instant_after(patience).min(deadline)
+            } else {
+                deadline
+            };
             let (sent, result) = self.attempt(node, &request, attempt_deadline).await;
-            let expired = patience.filter(|_| attempt_deadline < deadline);
-            let Some(result) = result.or(expired.map(|patience| Err(AttemptError::TimedOut(patience)))) else {
+            let expired = (attempt_deadline < deadline).then_some(Err(AttemptError::TimedOut(patience)));
+            let Some(result) = result.or(expired) else {
                 attempts.on_deadline(index, sent, pending_error(&node.endpoint.address));
                 return Err(RoutingError::GaveUp);
             };
             timed_out |= matches!(result, Err(AttemptError::TimedOut(_)));
-            let other = index
-                .saturating_add(1)
-                .checked_rem(self.nodes.len())
-                .unwrap_or_default();
+            let count = eligible();
+            let other = index.saturating_add(1).checked_rem(count).unwrap_or_default();
             let is_busy = matches!(result, Ok(ResponseBody::Rejected(Rejection::Busy { .. })));
             if is_busy && self.is_foreign(index) {
                 self.fail_over(index, other);
@@ -190,13 +201,13 @@ impl RequestRouter {
                     }
                     index = other;
                     nodes_tried = nodes_tried.saturating_add(1);
-                    if nodes_tried.is_multiple_of(self.nodes.len()) {
-                        if attempts.should_give_up() {
+                    if nodes_tried.is_multiple_of(count) {
+                        if attempts.should_give_up(count) {
                             return Err(RoutingError::GaveUp);
                         }
                         if std::mem::take(&mut timed_out) {
                             request.double_timeout();
-                            patience = patience.map(|patience| patience.saturating_mul(2));
+                            patience = patience.saturating_mul(2);
                         }
                         backoff = back_off(backoff, attempts, deadline).await?;
                     }
@@ -275,7 +286,7 @@ impl RequestRouter {
                 _ => {}
             }
             attempts.on_attempt_result(0, sent, Err(failure));
-            if attempts.should_give_up() {
+            if attempts.should_give_up(1) {
                 return Err(RoutingError::GaveUp);
             }
             backoff = back_off(backoff, attempts, deadline).await?;
@@ -313,6 +324,15 @@ impl RequestRouter {
     /// Whether this is a BFT chain, and the node at `index` is not known to belong to the client's organisation.
     const fn is_foreign(&self, index: usize) -> bool {
         matches!(self.affinity, Affinity::OwnNodes { count } if index >= count)
+    }
+
+    /// How many of the first nodes may report a transaction's outcome without a receipt: on a BFT chain those of the
+    /// client's organisation, while one of them is connected, and otherwise all.
+    pub(super) fn trusted_with_submissions(&self) -> usize {
+        match self.affinity {
+            Affinity::OwnNodes { count } if self.nodes.iter().take(count).any(RemoteNode::is_connected) => count,
+            _ => self.nodes.len(),
+        }
     }
 
     /// After a request, starts a search in the background for the node that the affinity selects, if one is due.

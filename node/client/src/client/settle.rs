@@ -1,8 +1,8 @@
 //! Finds the outcome of a transaction that may or may not have been sent before.
 //!
 //! No short proof shows that an expired transaction is absent from the chain, and a pruned one may have no receipt. So
-//! the client asks each voter, over a connection that the voter's key authenticates, and believes a majority. A
-//! certificate rests on as many voters.
+//! the client asks each voter, over a connection that the voter's key authenticates, and believes a majority. With
+//! Raft and Paxos, a certificate rests on as many voters. With BFT, a majority includes an honest one.
 
 use std::time::Duration;
 
