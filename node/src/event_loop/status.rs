@@ -2,15 +2,36 @@
 
 use std::sync::atomic::Ordering;
 
-use quipu_consensus::engine::Role;
+use quipu_consensus::engine::{EngineKind, EngineStatus, Role};
+use quipu_ledger::quorum::QuorumRule;
 
 use super::EventLoop;
 use crate::telemetry::status::role_name;
 
 impl EventLoop {
+    /// The replica's status. A BFT term ends only with a quorum, so the engine keeps its leader throughout an outage.
+    /// Readiness and alerts must not, so a node that reaches no quorum shows none, as with the other engines.
+    fn status_to_show(&self) -> EngineStatus {
+        let mut status = self.replica.status();
+        if self.replica.engine_kind() != EngineKind::Bft {
+            return status;
+        }
+        let (links, members) = (self.handles.status.links(), self.handles.roll.members().now());
+        let reaches =
+            |slot| slot == status.slot || links.get(status.slot).and_then(|own| own.reaches(slot)) == Some(true);
+        let reached = members.voters().filter(|voter| reaches(voter.slot)).count();
+        if reached < QuorumRule::Byzantine.size(members.voters().count()) {
+            status.leader = None;
+            if status.role == Role::Leader {
+                status.role = Role::Candidate;
+            }
+        }
+        status
+    }
+
     /// Copies the replica's status to the shared status, and logs changes of role, term, leader and clock health.
     pub(super) fn publish_status(&mut self) {
-        let status = self.replica.status();
+        let status = self.status_to_show();
         let current_role = (status.role, status.term, status.leader);
         self.handles.status.record_tick();
         if self.logged_role != Some(current_role) {
