@@ -124,9 +124,6 @@ async fn report_and_drive(
     tracing::info!(peer = %slot, session = id.0, from = %session.connection.remote_address(),
         protocol_level = session.level.0, "peer is up");
     let close_with = drive(context, peer, session, streams, bulk_connections).await;
-    if let Some(code) = close_with {
-        close(&session.connection, code);
-    }
     let reason = session.connection.close_reason();
     let reason = reason.map_or_else(|| "open".to_owned(), |reason| reason.to_string());
     tracing::info!(peer = %slot, session = id.0, reason, code = ?close_with, "peer is down");
@@ -263,6 +260,10 @@ async fn drive(
             code = context.closed() => break Some(code),
         }
     };
+    // Close first: the tasks finish their streams as they stop, which the peer would take for a protocol violation.
+    if let Some(code) = close_with {
+        close(&session.connection, code);
+    }
     main_tasks.shutdown().await;
     active_bulk.stop(close_with.unwrap_or(CloseCode::Replaced)).await;
     close_with
@@ -340,7 +341,8 @@ async fn read(
         };
         match decode(&context, &session, &bytes) {
             Ok(Some(event)) => context.events.send(event, bytes.len()).await.then_some(())?,
-            Ok(None) => {}
+            // No quota applies to such a frame, so a flood of them must not keep the runtime's thread.
+            Ok(None) => tokio::task::yield_now().await,
             Err(error) => {
                 tracing::warn!(peer = %session.slot, %error, "peer sent a malformed frame");
                 return Some(CloseCode::Protocol);
