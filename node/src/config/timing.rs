@@ -17,7 +17,8 @@ const HEARTBEATS_PER_ELECTION: u64 = 4;
 #[non_exhaustive]
 pub struct Timing {
     /// A follower starts an election after hearing no leader for a random time between this and twice this, in
-    /// milliseconds: 100 to 10000.
+    /// milliseconds: 100 to 10000. With BFT it waits for twice this, and a value above the default lengthens the other
+    /// timeouts of a term in proportion.
     pub election_ms: u64,
     /// Interval between the leader's heartbeats, in milliseconds: from 10 to a quarter of `election_ms`.
     pub heartbeat_ms: u64,

@@ -115,9 +115,9 @@ async fn a_stopped_voter_blocks_an_upgrade_which_then_interrupts_no_writes_and_f
     assert!((0..3).all(|node| !network.logged(node).contains("refusing a peer")));
     let refused = governor.send(junk).await;
     assert_eq!(client.detail(&refused, WAIT).await, Ok(Some(Detail::Malformed)));
-    let highest = Level::HIGHEST.0;
+    let (highest, engine) = (Level::HIGHEST.0, quipu_testkit::engine("raft"));
     let version = &format!(
-        r#""chain_level":1,"engine":"raft","highest_level":{highest},"program":"quipu-node","required_level":1,"store_format":6"#
+        r#""chain_level":1,"engine":"{engine}","highest_level":{highest},"program":"quipu-node","required_level":1,"store_format":6"#
     );
     wait_for(admin[2], "/version", 200, version);
     wait_for(admin[2], "/metrics", 200, "\nquipu_chain_level 1\n");

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::future::{Future, ready};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -56,8 +57,12 @@ fn another(block: &Block, key: &SecretKey) -> PeerFrame {
     }
 }
 
-/// Takes the place of a node that does not run, and sends `frame` to every peer that connects, until `done`.
-async fn speak_as(network: &Processes, node: usize, frame: &PeerFrame, done: impl Future<Output = ()>) {
+/// Connects to the peers of `node` with its key, from the address `listen`.
+pub(crate) fn impersonate(
+    network: &Processes,
+    node: usize,
+    listen: SocketAddr,
+) -> (Network, mpsc::Receiver<PeerEvent>) {
     let membership = network.genesis.membership();
     let own = &membership.nodes[node];
     let key = network.node_key(node);
@@ -72,12 +77,19 @@ async fn speak_as(network: &Processes, node: usize, frame: &PeerFrame, done: imp
             .collect(),
         members: BTreeSet::new(),
     };
-    let settings = NetworkSettings::new(own.address.parse().unwrap(), own.slot, network.genesis.network_id());
-    let (events, mut heard) = mpsc::channel(64);
-    let (_keep, directory) = watch::channel(Arc::new(directory));
+    let settings = NetworkSettings::new(listen, own.slot, network.genesis.network_id());
+    let (events, heard) = mpsc::channel(64);
+    let (_, directory) = watch::channel(Arc::new(directory));
     // The adversary serves no clients.
     let silent = Respond(|_| ready(ResponseBody::Unavailable(Unavailable::Busy)));
     let listens = Network::start(settings, &key, directory, events, Arc::new(silent)).unwrap();
+    (listens, heard)
+}
+
+/// Takes the place of a node that does not run, and sends `frame` to every peer that connects, until `done`.
+async fn speak_as(network: &Processes, node: usize, frame: &PeerFrame, done: impl Future<Output = ()>) {
+    let address = &network.genesis.membership().nodes[node].address;
+    let (listens, mut heard) = impersonate(network, node, address.parse().unwrap());
     let peers = listens.peers();
     let frame = encode_frame(frame);
     let speaks = async {

@@ -23,6 +23,7 @@ mod processes;
 // Tests.
 mod archive;
 mod bank;
+mod bft;
 mod disk;
 mod http;
 mod levels;

@@ -2,7 +2,7 @@
 //! at most once, no acknowledged write is lost, and all stores are equal.
 //!
 //! `QUIPU_CHAOS_SECONDS` sets the duration, `QUIPU_CHAOS_SEED` the fault schedule, `QUIPU_CHAOS_NODES` the number of
-//! nodes, and `QUIPU_CHAOS_ENGINE` their engine: `raft`, `paxos` or `mixed`.
+//! nodes, and `QUIPU_CHAOS_ENGINE` their engine: `raft`, `paxos`, `mixed` or `bft`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering;
@@ -45,7 +45,8 @@ fn client_histories_are_linearizable_under_node_and_network_faults() {
         "raft" => &[EngineKind::Raft],
         "paxos" => &[EngineKind::Paxos],
         "mixed" => &[EngineKind::Paxos, EngineKind::Raft],
-        _ => panic!("QUIPU_CHAOS_ENGINE must be raft, paxos or mixed, but is {choice:?}"),
+        "bft" => &[EngineKind::Bft],
+        _ => panic!("QUIPU_CHAOS_ENGINE must be raft, paxos, mixed or bft, but is {choice:?}"),
     };
     run_chaos(engines, seed, time, |nemesis| {
         nemesis.kill_partition_and_reconfigure();
@@ -62,6 +63,16 @@ mod full_tier {
         let time = duration(30);
         run_chaos(&[EngineKind::Paxos], seed(), time, |nemesis| {
             nemesis.partition_partially();
+            nemesis.rage(time);
+        });
+    }
+
+    #[test]
+    #[ignore = "full tier"]
+    fn client_histories_are_linearizable_with_bft() {
+        let time = duration(60);
+        run_chaos(&[EngineKind::Bft], seed(), time, |nemesis| {
+            nemesis.kill_partition_and_reconfigure();
             nemesis.rage(time);
         });
     }

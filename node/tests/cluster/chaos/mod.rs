@@ -98,6 +98,9 @@ impl Lab {
     /// Starts one node for each entry of `engines`. Clock faults need `has_clocks`.
     pub(crate) fn start_with(engines: &[EngineKind], seed: u64, has_clocks: bool) -> Self {
         let mut lab = Self::make(engines.len(), seed, has_clocks);
+        if engines.contains(&EngineKind::Bft) {
+            lab.processes.found_with_bft();
+        }
         for (node, engine) in engines.iter().enumerate() {
             lab.processes.set_engine(node, *engine);
             lab.launch(node);

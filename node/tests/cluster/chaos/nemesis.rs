@@ -11,6 +11,7 @@ use quipu_client::Client;
 use quipu_consensus::engine::EngineKind;
 use quipu_consensus::input::Entropy;
 use quipu_consensus::simulator::random::SimRng;
+use quipu_ledger::quorum::QuorumRule;
 use quipu_node::limits::ENGINE_SETTINGS;
 use quipu_testkit::wait_until;
 
@@ -298,12 +299,13 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// Injects faults into a minority only, and requires the majority to make progress.
+    /// Injects faults into as many nodes as the engine tolerates, and requires the others to make progress.
     fn harm_a_minority(&mut self) {
         self.lab.heal();
         self.lab.let_all_vote(&self.looker);
         let nodes = self.lab.nodes();
-        for _ in 0..(nodes - 1) / 2 {
+        let rule = QuorumRule::of(self.lab.processes.genesis.block().header().version);
+        for _ in 0..rule.tolerated(nodes) {
             let node = self.victim();
             match self.random.below(4) {
                 0 => self.lab.kill(node),

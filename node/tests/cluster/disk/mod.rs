@@ -24,7 +24,7 @@ async fn start_written(nodes: usize, count: usize) -> (Processes, Client, Vec<Tr
 }
 
 /// Writes `count` values, each until it is acknowledged.
-async fn write(network: &Processes, client: &Client, name: &str, count: usize) -> Vec<TransactionStatus> {
+pub(crate) async fn write(network: &Processes, client: &Client, name: &str, count: usize) -> Vec<TransactionStatus> {
     let mut receipts = Vec::new();
     for number in 0..count {
         receipts.push(write_one(network, client, &format!("{name}/{number}")).await);

@@ -50,6 +50,11 @@ impl Site {
 
     /// Upgrades the chain, and links `other` under the name `other`.
     fn link(&self, other: &Self, level: Level) {
+        let level = if quipu_testkit::is_bft() {
+            Level::BFT_LINKS
+        } else {
+            level
+        };
         self.bank.apply(vec![self.bank.governor.upgrade(level)]);
         let genesis = &other.bank.served.network.genesis;
         let contact = Contact {

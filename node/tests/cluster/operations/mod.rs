@@ -131,7 +131,10 @@ fn every_metric_is_there_and_says_what_happened() {
     for metrics in &all {
         assert!(metrics.ends_with("# EOF\n"));
         let is_optional = |name: &str| {
-            name == "quipu_arrival_left" || name.starts_with("quipu_archive_") || name.starts_with("quipu_shard_")
+            name == "quipu_arrival_left"
+                || ["quipu_archive_", "quipu_shard_", "quipu_bft_"]
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix))
         };
         for metric in CATALOGUE.iter().filter(|metric| !is_optional(metric.name)) {
             let family = metric.name.strip_suffix("_total").unwrap_or(metric.name);

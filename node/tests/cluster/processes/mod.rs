@@ -16,8 +16,8 @@ use quipu_crypto::id::{Height, NetworkId, Slot, TimeMs};
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_fixtures::fixture;
-use quipu_genesis::{Genesis, NodeFile, ceremony, development};
-use quipu_ledger::block::Block;
+use quipu_genesis::{Genesis, GenesisDocument, NodeFile, ceremony, development};
+use quipu_ledger::block::{BFT_HEADER_VERSION, Block, HEADER_VERSION};
 use quipu_ledger::limits::{MAX_LIFETIME_RANGE_MS, REPLAY_PURGE_STEP_MS};
 use quipu_ledger::transaction::{SignedTransaction, TransactionBody};
 use quipu_node::config::node_dir;
@@ -129,15 +129,13 @@ impl Processes {
         let mut document = development::genesis("chaos", began, &nodes, &administrator, client_key.public()).unwrap();
         if let Some(lifetime_ms) = lifetime_ms {
             document.membership.parameters.max_lifetime_ms = lifetime_ms;
-            document.approvals.clear();
-            ceremony::sign(&mut document, development::ORGANISATION, &administrator).unwrap();
         }
-        for n in 1..=count {
-            document
-                .write(&root.path().join(format!("node{n}")).join(config::GENESIS_FILE))
-                .unwrap();
-        }
-        let genesis = ceremony::require_complete(&document).unwrap();
+        document.format = if quipu_testkit::is_bft() {
+            BFT_HEADER_VERSION
+        } else {
+            HEADER_VERSION
+        };
+        let genesis = found(root.path(), document);
         Self {
             genesis,
             client_key,
@@ -147,6 +145,13 @@ impl Processes {
             lies: false,
             command,
         }
+    }
+
+    /// Founds the network again with the BFT engine. No node may have run yet.
+    pub(crate) fn found_with_bft(&mut self) {
+        let mut document = GenesisDocument::read(&self.dir(0).join(config::GENESIS_FILE)).unwrap();
+        document.format = BFT_HEADER_VERSION;
+        self.genesis = found(self.root.path(), document);
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -390,6 +395,21 @@ impl Processes {
         })
         .await
     }
+}
+
+/// Signs `document`, and writes it to the directory of each of its nodes.
+fn found(root: &Path, mut document: GenesisDocument) -> Genesis {
+    document.approvals.clear();
+    ceremony::sign(
+        &mut document,
+        development::ORGANISATION,
+        &SecretKey::from_seed([201; 32]),
+    )
+    .unwrap();
+    for node in &document.membership.nodes {
+        std::fs::write(root.join(&node.name).join(config::GENESIS_FILE), document.to_toml()).unwrap();
+    }
+    ceremony::require_complete(&document).unwrap()
 }
 
 /// Creates the directory of a node, which is named after it.

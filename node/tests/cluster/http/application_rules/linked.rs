@@ -38,6 +38,11 @@ async fn open_with_link(bank: &Bank, other: &Bank) {
         urls: Vec::new(),
     };
     bank.governor.open_trade().await;
+    if other.genesis.is_bft() {
+        bank.governor
+            .apply(vec![bank.governor.upgrade(quipu_ledger::governance::Level::BFT_LINKS)])
+            .await;
+    }
     bank.governor
         .approve(GovernanceAction::Link(
             Link::to(&other.genesis.block()),
