@@ -173,7 +173,7 @@ pub struct QuorumCertificate {
 pub struct Fetch {
     /// The response continues after this block, if the responder has it.
     pub after: BlockId,
-    /// Otherwise it continues after this height, which the requester has committed.
+    /// Otherwise it continues after this height, which the requester has committed or knows that they share.
     pub commit: Height,
     /// Whether to send the blocks above the responder's lock too.
     pub to_tip: bool,

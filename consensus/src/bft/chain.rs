@@ -37,6 +37,11 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         found.map_or(self.membership.configuration(), |(_, members)| members)
     }
 
+    /// Whether `peer` may have new blocks. A removed node's link stays open for a while.
+    pub(super) fn is_member(&self, peer: Slot) -> bool {
+        self.members_at(self.commit).contains(peer) || self.membership.configuration().contains(peer)
+    }
+
     /// The last block that is durable and covered by a durable lock.
     pub(super) fn durable(&self) -> BlockId {
         let height = self.writes.durable().height.min(self.durable_lock);
@@ -127,8 +132,11 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.certified = certificate.clone();
         self.outputs.push(BftOutput::Certified(certificate.clone()));
         if rank(certificate.block) > rank(self.commit) {
-            self.commit = certificate.block;
+            let earlier = std::mem::replace(&mut self.commit, certificate.block);
             self.membership.on_commit(self.commit.height, self.slot);
+            if self.membership.at(earlier.height).is_none() {
+                self.membership_certified = certificate.clone();
+            }
             self.effects.push(Output::Commit { upto: self.commit });
             self.timers.on_progress();
         }

@@ -2,29 +2,39 @@
 //!
 //! A claim may be false and a peer slow on purpose, so nothing waits for a download, and a slow one is joined by others,
 //! up to `f + 1`. Each has its own buffer. Only certificates and checks move its blocks into the log.
+//!
+//! If this node's own link is the bottleneck, further downloads only repeat the blocks. So a peer that loses the race gets
+//! a *handicap* of twice its response time, and is not asked while new blocks arrive faster than that.
 
-use quipu_crypto::id::{BlockId, Slot};
+use std::mem::take;
 
+use quipu_crypto::id::{BlockId, Height, Slot};
+
+use super::proposals::is_in_window;
 use super::safety::tolerated;
+use super::terms::Timeout;
 use super::{Bft, BftBlock, BftRules};
-use crate::bft_message::{BftMessage, Branch, Fetch, Status};
+use crate::bft_message::{BftMessage, Branch, Fetch, MAX_BRANCH_BLOCKS, Status};
 use crate::input::Tick;
 
 /// The limit of a download's buffer, in bytes. It holds a window of the largest blocks and one more response.
 const MAX_BUFFERED_BYTES: u64 = 12 * 1024 * 1024;
-/// The wait before a download, and its timeout, double at most this often.
+/// The timeout of a request doubles at most this often.
 const MAX_DOUBLINGS: u32 = 3;
-/// The wait returns to its minimum after this many stall timeouts without a needless download.
-const PATIENCE_STALLS: u64 = 10;
+/// A peer's handicap expires after this many times its length, in case the link has become faster.
+const HANDICAP_LIFETIMES: u64 = 50;
 
-/// How long a node waits for what may be under way. On slow links, the wait grows with each needless download.
-#[derive(Default)]
-pub(super) struct Patience {
-    doublings: u32,
-    until: Tick,
+/// How fast new blocks arrive, from all peers together. Each height counts once, so a liar cannot feign progress.
+#[derive(Debug, Default)]
+pub(super) struct Inflow {
+    highest: Height,
+    /// When the new blocks last added up to half a full response, and their bytes since then.
+    filled_at: Tick,
+    bytes: u64,
 }
 
 /// The state of downloading from one peer.
+#[derive(Debug)]
 pub(super) struct Download<B> {
     /// The peer's oldest status that is still ahead of this node, and since when.
     ahead: Option<(Tick, Status)>,
@@ -38,6 +48,10 @@ pub(super) struct Download<B> {
     timeouts: u32,
     /// After a useless response, the peer is not asked before this time.
     resume_at: Tick,
+    /// The peer's handicap in milliseconds, and when that expires.
+    handicap: Option<(u64, Tick)>,
+    /// The end of the last response, if this node had those blocks. The two chains fork above it, if they do.
+    shared: Height,
     buffer: Vec<B>,
 }
 
@@ -50,6 +64,8 @@ impl<B> Download<B> {
             requested_at: None,
             timeouts: 0,
             resume_at: now,
+            handicap: None,
+            shared: Height::ZERO,
             buffer: Vec::new(),
         }
     }
@@ -76,17 +92,36 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             .is_some_and(|block| block.term >= self.vote.term && self.lacks(block))
     }
 
-    fn patience_ms(&self) -> u64 {
-        let doublings = if self.now < self.patience.until {
-            self.patience.doublings
-        } else {
-            0
-        };
-        (self.timeout_ms(1) / 10).saturating_mul(1 << doublings)
+    fn handicap_ms(&self, download: &Download<B>) -> u64 {
+        download
+            .handicap
+            .filter(|(_, until)| self.now < *until)
+            .map_or(0, |(ms, _)| ms)
+    }
+
+    fn is_outpaced(&self, download: &Download<B>) -> bool {
+        self.now.since(self.inflow.filled_at) < self.handicap_ms(download)
+    }
+
+    pub(super) fn measure_inflow(&mut self, branch: &[B]) {
+        let (inflow, full) = (&mut self.inflow, self.settings.append_bytes);
+        // Small blocks fill a response by their number.
+        let least = full.div_ceil(u64::try_from(MAX_BRANCH_BLOCKS).unwrap_or(1));
+        for block in branch.iter().take_while(|block| is_in_window(*block)) {
+            if block.id().height > inflow.highest {
+                inflow.highest = block.id().height;
+                inflow.bytes = inflow.bytes.saturating_add(block.size().max(least));
+            }
+        }
+        if inflow.bytes >= full / 2 {
+            (inflow.filled_at, inflow.bytes) = (self.now, 0);
+        }
     }
 
     fn is_running(&self, download: &Download<B>) -> bool {
-        let timeout_ms = self.timeout_ms(3 << download.timeouts.min(MAX_DOUBLINGS));
+        let timeout_ms = self
+            .timeout_ms(Timeout::Stall)
+            .saturating_mul(1 << download.timeouts.min(MAX_DOUBLINGS));
         download.requested_at.is_some_and(|at| self.now.since(at) < timeout_ms)
     }
 
@@ -115,10 +150,12 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     fn is_due(&self, download: &Download<B>, ahead_since: Option<Tick>) -> bool {
-        let has_waited = |since| !self.is_term_opened() || self.now.since(since) >= self.patience_ms();
+        let wait_ms = self.timeout_ms(Timeout::UnderWay).max(self.handicap_ms(download));
+        let has_waited = |since| !self.is_term_opened() || self.now.since(since) >= wait_ms;
         (self.has_missed(download) || ahead_since.is_some_and(has_waited))
             && download.resume_at <= self.now
             && !self.is_running(download)
+            && !self.is_outpaced(download)
             && self.has_room()
     }
 
@@ -137,7 +174,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             .filter(|(other, _)| voters.contains(other) == voters.contains(&slot))
             .count();
         let oldest = running.map(|(_, peer)| peer.download.began_at).min();
-        let is_slow = oldest.is_none_or(|at| self.now.since(at) >= self.patience_ms().saturating_mul(3) / 2);
+        let is_slow = oldest.is_none_or(|at| self.now.since(at) >= self.timeout_ms(Timeout::SlowDownload));
         has_proposal || source.status.is_some_and(has_earlier_lock) || (is_slow && rivals <= tolerated(voters.len()))
     }
 
@@ -150,7 +187,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
                 .branch_of(&download.buffer, &[])
                 .last()
                 .map_or(self.last_known(), B::id),
-            commit: self.commit.height,
+            commit: self.commit.height.max(download.shared),
             to_tip: self.has_missed(download),
         };
         self.send(from, BftMessage::Fetch(fetch));
@@ -162,52 +199,58 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
 
     /// Takes a response, and continues the download if it brought something new.
     pub(super) fn on_blocks(&mut self, from: Slot, received: &Branch<B>) {
-        let requested = self
-            .peers
-            .get_mut(&from)
-            .filter(|peer| peer.download.requested_at.is_some());
-        let Some(earlier) = requested.map(|peer| std::mem::take(&mut peer.download.buffer)) else {
-            return;
-        };
-        if received.blocks.first().is_some_and(|first| !self.lacks(first.id())) {
-            let doublings = if self.now < self.patience.until {
-                self.patience.doublings
-            } else {
-                0
-            };
-            self.patience.doublings = doublings.saturating_add(1).min(MAX_DOUBLINGS);
-            self.patience.until = self.now.plus(self.timeout_ms(3 * PATIENCE_STALLS));
-        }
-        let before = (self.commit, self.lock.block, self.last_known());
-        let buffer = self.on_branch(from, &earlier, received);
-        let height = |blocks: &[B]| blocks.last().map(|last| last.id().height);
-        let is_useful = (before != (self.commit, self.lock.block, self.last_known())
-            || height(&buffer) > height(&earlier))
-            && buffer.iter().map(B::size).sum::<u64>() <= MAX_BUFFERED_BYTES;
-        let pause_ms = if self.is_term_opened() {
-            self.patience_ms()
-        } else {
-            self.settings.heartbeat_ms
-        };
+        let (limit_ms, last) = (self.timeout_ms(Timeout::Stall), received.blocks.last().map(B::id));
         let Some(download) = self.peers.get_mut(&from).map(|peer| &mut peer.download) else {
             return;
         };
-        download.requested_at = None;
-        if !is_useful {
-            (download.proposed, download.resume_at) = (None, self.now.plus(pause_ms));
+        let Some(requested_at) = download.requested_at.take() else {
             return;
+        };
+        let handicap_ms = self.now.since(requested_at).saturating_mul(2).min(limit_ms);
+        let has_lost = last.is_some_and(|last| last.height <= self.inflow.highest);
+        download.handicap = has_lost.then(|| {
+            (
+                handicap_ms,
+                self.now.plus(handicap_ms.saturating_mul(HANDICAP_LIFETIMES)),
+            )
+        });
+        let (earlier, was_shared) = (take(&mut download.buffer), take(&mut download.shared));
+
+        let before = (self.commit, self.lock.block, self.last_known());
+        let buffer = self.on_branch(from, &earlier, received);
+        let shared = last
+            .filter(|last| !self.lacks(*last))
+            .map_or(Height::ZERO, |last| last.height);
+        let height = |blocks: &[B]| blocks.last().map(|last| last.id().height);
+        let is_useful = before != (self.commit, self.lock.block, self.last_known())
+            || shared > was_shared.max(self.commit.height)
+            || height(&buffer) > height(&earlier);
+        let Some(download) = self.peers.get_mut(&from).map(|peer| &mut peer.download) else {
+            return;
+        };
+        if is_useful && buffer.iter().map(B::size).sum::<u64>() <= MAX_BUFFERED_BYTES {
+            (download.buffer, download.shared) = (buffer, shared);
+            self.continue_download(from);
+        } else {
+            (download.proposed, download.resume_at) = (None, self.now.plus(self.settings.heartbeat_ms));
         }
-        download.buffer = buffer;
-        // The download keeps its place until it has reached what the peer claimed when it began.
-        let (target, has_more) = (download.ahead, !download.buffer.is_empty());
-        if self.has_room() && (has_more || target.is_some_and(|(_, status)| self.is_ahead(from, &status))) {
+    }
+
+    /// A download keeps its place while the peer has more, so that it can keep up with a fast chain.
+    fn continue_download(&mut self, from: Slot) {
+        let Some(download) = self.peers.get(&from).map(|peer| &peer.download) else {
+            return;
+        };
+        let has_more =
+            !download.buffer.is_empty() || self.status_of(from).is_some_and(|status| self.is_ahead(from, status));
+        if has_more && self.has_room() && !self.is_outpaced(download) {
             self.request_blocks(from);
         }
     }
 
     /// Gives up the download from a peer that has sent something invalid.
     pub(super) fn abandon_download(&mut self, from: Slot) {
-        let resume_at = self.now.plus(self.timeout_ms(3));
+        let resume_at = self.now.plus(self.timeout_ms(Timeout::Stall));
         self.peers
             .entry(from)
             .and_modify(|peer| peer.download = Download::new(resume_at));

@@ -10,6 +10,7 @@ use crate::engine::{AllowedChange, Proposal};
 use crate::output::{Halt, Output, RoleChange};
 
 /// The state of a leader.
+#[derive(Debug)]
 pub(super) struct Leadership {
     /// The parent of the opening block.
     since: Height,
@@ -122,10 +123,11 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             return;
         }
         let parent = (block.is_opening() && !self.lock.signatures.is_empty()).then(|| self.lock.clone());
-        self.broadcast(&BftMessage::Propose(Branch {
+        let proposal = BftMessage::Propose(Branch {
             blocks: vec![block.clone()],
             certificates: parent.into_iter().collect(),
-        }));
+        });
+        self.broadcast(self.followers(), &proposal);
         self.switch_to(vec![block]);
     }
 
@@ -164,6 +166,6 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             signatures,
         };
         self.take_certificate(&certificate, &mut Vec::new());
-        self.broadcast(&BftMessage::Certified(certificate));
+        self.broadcast(self.connected(), &BftMessage::Certified(certificate));
     }
 }

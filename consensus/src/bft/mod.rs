@@ -28,6 +28,7 @@ mod step;
 mod terms;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
 
 use quipu_crypto::id::{BlockId, Height, Incarnation, Slot, Term};
 
@@ -63,7 +64,14 @@ pub trait Signer<B> {
     fn sign_vote(&self, term: Term, candidate: Slot, last: BlockId) -> VoteSignature;
 }
 
+impl<B> fmt::Debug for dyn Signer<B> + Send {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("Signer")
+    }
+}
+
 /// The BFT engine.
+#[derive(Debug)]
 pub struct Bft<B, R> {
     settings: EngineSettings,
     rules: R,
@@ -87,6 +95,8 @@ pub struct Bft<B, R> {
     commit: BlockId,
     /// The newest commit certificate. It is that of `commit`, unless a crash has lost that one.
     certified: QuorumCertificate,
+    /// The certificate with which this process last committed a membership block. A removed peer gets nothing beyond it.
+    membership_certified: QuorumCertificate,
     /// The proposer of the current term's blocks, once the log has one.
     leader: Option<Slot>,
     executed: ExecutionReport,
@@ -109,7 +119,7 @@ pub struct Bft<B, R> {
     signatures: signing::OwnSignatures,
     /// Set while this node leads.
     leadership: Option<leader::Leadership>,
-    patience: download::Patience,
+    inflow: download::Inflow,
     reads: reads::Reads,
     repairs: RepairState,
 

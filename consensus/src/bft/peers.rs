@@ -18,6 +18,7 @@ use crate::output::{BftOutput, StreamClass};
 const FOLLOWER_HEARTBEATS: u64 = 5;
 
 /// A peer that is or was connected. Its limits outlast a session, so it gains nothing by reconnecting.
+#[derive(Debug)]
 pub(super) struct Peer<B> {
     pub(super) session: Option<SessionId>,
     /// Its last status in this session.
@@ -165,8 +166,19 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         });
     }
 
-    pub(super) fn broadcast(&mut self, message: &BftMessage<B>) {
-        for peer in self.connected() {
+    /// The peers that get proposals. One that lags by more than the cached blocks needs its link for its download.
+    pub(super) fn followers(&self) -> Vec<Slot> {
+        let lags = |peer| {
+            self.status_of(peer)
+                .is_some_and(|status| status.tip.height < self.log.base().height)
+        };
+        let mut peers = self.connected();
+        peers.retain(|peer| self.is_member(*peer) && !lags(*peer));
+        peers
+    }
+
+    pub(super) fn broadcast(&mut self, peers: Vec<Slot>, message: &BftMessage<B>) {
+        for peer in peers {
             self.send(peer, message.clone());
         }
     }

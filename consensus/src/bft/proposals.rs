@@ -12,6 +12,7 @@ use crate::bft_message::{Branch, Complaint, QuorumCertificate};
 use crate::engine::UncheckedBlock;
 
 /// The first proposal for each height above the log.
+#[derive(Debug)]
 pub(super) struct PendingBlocks<B> {
     /// A branch that ends in the current term. Before an opening block, it has the ancestors that the log lacks.
     pub(super) blocks: Vec<B>,
@@ -33,7 +34,7 @@ impl<B> Default for PendingBlocks<B> {
 
 /// Whether `block` is near enough to the certificate that it carries. The first block of a term is exempt, or failed
 /// terms would fill the window.
-fn is_in_window<B: BftBlock>(block: &B) -> bool {
+pub(super) fn is_in_window<B: BftBlock>(block: &B) -> bool {
     let certified = block.certificate().map_or(Height::ZERO, |carried| carried.block.height);
     block.is_opening() || block.leader().is_none() || block.id().height.since(certified) <= WINDOW
 }
@@ -47,6 +48,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
             .map(|prefix| self.branch_of(prefix, &received.blocks))
             .find(|branch| !branch.is_empty() && self.has_room())
             .unwrap_or_default();
+        self.measure_inflow(&branch);
         self.take_certificates(from, &received.certificates, &mut branch);
         self.drop_outdated_pending();
         branch.truncate(branch.iter().take_while(|block| is_in_window(*block)).count());
@@ -59,13 +61,13 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         }
     }
 
-    /// Queues a branch that ends in the current term. Returns it if its opening block lacks the parent's certificate.
+    /// Queues a branch that ends in the current term. Returns it if only a certificate can bring it into the log.
     fn queue_proposals(&mut self, branch: Vec<B>, certificates: &[QuorumCertificate]) -> Vec<B> {
         let mut pairs = branch.iter().zip(&self.pending.blocks);
         if pairs.any(|(new, queued)| new.id() != queued.id()) || !self.may_follow(&branch) {
             // The leader has signed two conflicting blocks, whichever peer passed them on.
             self.complain(Complaint::NoLeader);
-            return Vec::new();
+            return branch;
         }
         if let Some(parent) = self.opening_parent(&branch) {
             let genesis = (parent.height == Height::ZERO).then(|| uncertified(parent));

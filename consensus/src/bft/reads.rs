@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use quipu_crypto::id::{BlockId, Slot};
 
+use super::terms::Timeout;
 use super::{Bft, BftBlock, BftRules, rank};
 use crate::bft_message::BftMessage;
 use crate::block::Configuration;
@@ -14,7 +15,7 @@ use crate::input::{ReadTicket, Tick};
 use crate::output::Output;
 
 /// The reads in progress. There is one round at a time.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Reads {
     /// The number of the latest round.
     number: u64,
@@ -23,6 +24,7 @@ pub(super) struct Reads {
     pub(super) waiting: Vec<ReadTicket>,
 }
 
+#[derive(Debug)]
 struct Round {
     tickets: Vec<ReadTicket>,
     began_at: Tick,
@@ -86,7 +88,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         {
             self.effects
                 .extend(tickets.map(|ticket| Output::ReadReady { ticket, height }));
-        } else if self.now.since(round.began_at) >= self.timeout_ms(3) {
+        } else if self.now.since(round.began_at) >= self.timeout_ms(Timeout::Stall) {
             self.effects.extend(tickets.map(|ticket| Output::ReadLost { ticket }));
         } else {
             return;

@@ -16,7 +16,7 @@ use crate::shared::{BlockRepair, RepairParts};
 const SERVE_INTERVAL_MS: u64 = 25;
 
 /// The state of serving one peer.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Upload {
     /// Its latest request, until that is served.
     pub(super) request: Option<Fetch>,
@@ -61,7 +61,9 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     fn serve_after(&mut self, peer: Slot, after: Height, request: Fetch) {
-        let end = if request.to_tip {
+        let end = if !self.is_member(peer) {
+            self.membership_certified.block
+        } else if request.to_tip {
             self.log.tip()
         } else {
             self.lock.block
@@ -69,7 +71,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let last = end
             .height
             .min(after.plus(u64::try_from(MAX_BRANCH_BLOCKS).unwrap_or(1)));
-        if after < self.log.base().height {
+        if after < last.min(self.log.base().height) {
             let id = self.load(after.next(), last.min(self.log.base().height));
             self.peers
                 .entry(peer)
@@ -98,7 +100,11 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     }
 
     fn send_blocks(&mut self, to: Slot, blocks: Vec<B>) {
-        let mut certificates = vec![self.certified.clone(), self.lock.clone()];
+        let mut certificates = if self.is_member(to) {
+            vec![self.certified.clone(), self.lock.clone()]
+        } else {
+            vec![self.membership_certified.clone()]
+        };
         certificates.retain(|certificate| !certificate.signatures.is_empty());
         certificates.dedup_by_key(|certificate| certificate.block);
         self.send(to, BftMessage::Blocks(Branch { blocks, certificates }));

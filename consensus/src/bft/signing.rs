@@ -14,20 +14,20 @@ use crate::input::PersistSeq;
 use crate::output::LogOperation;
 
 /// The kind of a signature.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Kind {
     Vote,
     Block(Phase),
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 enum OwnSignature {
     Vote(Vote),
     Block(Signed),
 }
 
 /// This node's signatures in the current term.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct OwnSignatures {
     /// The block that the newest signature of each kind names.
     newest: BTreeMap<Kind, BlockId>,

@@ -1,7 +1,7 @@
 //! One step of the BFT engine: dispatching the input, acting on the new state, and emitting the step's one write before
 //! its other outputs.
 
-use quipu_crypto::id::{Slot, Term};
+use quipu_crypto::id::{Height, Slot, Term};
 
 use super::{Bft, BftBlock, BftRules};
 use crate::bft_message::{BftMessage, Branch, Complaint};
@@ -31,6 +31,18 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         // The hint goes into a later write, so that the host has stored the certificate first.
         if self.commit != committed {
             self.writes.piggyback_commit_hint(self.commit.height, now);
+            self.hold_back_new_membership(committed.height);
+        }
+    }
+
+    /// If a membership block above `committed` has just committed, delays its execution until the next step's write has
+    /// synced the certificate. A node restarts with its executed blocks committed. Without the certificate it could not
+    /// convince its peers, and would expect other candidates than they do.
+    fn hold_back_new_membership(&mut self, committed: Height) {
+        if self.membership_certified.block.height > committed {
+            self.durable_lock = self.durable_lock.min(committed);
+            self.lock_writes.clear();
+            self.is_lock_staged = true;
         }
     }
 
@@ -65,7 +77,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
                 from,
                 message: Message::Want(request),
                 ..
-            } => self.on_repair_request(from, request),
+            } if self.is_member(from) => self.on_repair_request(from, request),
             Input::Receive {
                 message: Message::Found(response),
                 ..

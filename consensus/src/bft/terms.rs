@@ -17,9 +17,25 @@ use crate::output::{BftOutput, LogOperation, VoteRecord};
 const MAX_BACKOFF: u32 = 4;
 /// They halve after this time without a doubling, in milliseconds.
 const BACKOFF_DECAY_MS: u64 = 600_000;
+const DEFAULT_STALL_MS: u64 = 3_000;
+
+/// The timeouts that grow with the backoff.
+#[derive(Clone, Copy)]
+pub(super) enum Timeout {
+    /// Before a download, the wait for what may be under way.
+    UnderWay,
+    /// How long a download runs before others join it.
+    SlowDownload,
+    /// T5: how long work may wait to commit.
+    WaitingWork,
+    /// T4, and the limit for a response.
+    Stall,
+    /// T5: how long a term lasts before one node can end it.
+    Rotation,
+}
 
 /// The timers of the current term.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct TermTimers {
     /// A clock that runs only while this node hears a quorum. A node that was cut off or has just started therefore does
     /// not blame the leader. The next four fields are readings of it.
@@ -55,9 +71,17 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         self.timers.wanted.max(self.vote.term)
     }
 
-    /// This many thirds of the stall timeout, with the backoff. A third is one second by default.
-    pub(super) const fn timeout_ms(&self, thirds: u64) -> u64 {
-        (self.settings.stall_ms.saturating_mul(thirds) / 3).saturating_mul(1 << self.counters.backoff)
+    /// The timeout's present length, which scales with the configured stall timeout and with the backoff.
+    pub(super) const fn timeout_ms(&self, timeout: Timeout) -> u64 {
+        let default_ms = match timeout {
+            Timeout::UnderWay => 100,
+            Timeout::SlowDownload => 150,
+            Timeout::WaitingWork => 2_000,
+            Timeout::Stall => DEFAULT_STALL_MS,
+            Timeout::Rotation => 5_000,
+        };
+        (self.settings.stall_ms.saturating_mul(default_ms) / DEFAULT_STALL_MS)
+            .saturating_mul(1 << self.counters.backoff)
     }
 
     /// Moves the clocks to `now`.
@@ -146,7 +170,8 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         (!leads && has_missed_turn) || is_unfit || self.is_far_behind()
     }
 
-    /// T3 to T5. A node that cannot take part would end every term, so its timers stand still.
+    /// T3 to T5. A node that cannot take part would end every term, so its timers stand still. But the work of
+    /// a node that is far behind counts, because a censoring leader can keep it behind.
     fn timeout(&mut self, is_requested: bool) -> Option<Complaint> {
         let leader = self.leader_or_candidate()?;
         let is_excused = !self.may_append || self.is_far_behind();
@@ -167,14 +192,16 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
         let timers = &self.timers;
         let has_waited = timers
             .waiting_since
-            .is_some_and(|since| self.now.since(since) >= self.timeout_ms(2));
-        let may_rotate = !is_excused && timers.online.since(timers.entered_at) >= self.timeout_ms(5);
+            .is_some_and(|since| self.now.since(since) >= self.timeout_ms(Timeout::WaitingWork));
+        let may_rotate =
+            self.may_append && timers.online.since(timers.entered_at) >= self.timeout_ms(Timeout::Rotation);
         if timers.online.since(timers.heard_at) >= self.settings.election_max_ms {
             Some(Complaint::Silence)
-        } else if timers.online.since(timers.progress_at) >= self.timeout_ms(3) {
+        } else if timers.online.since(timers.progress_at) >= self.timeout_ms(Timeout::Stall) {
             Some(Complaint::Stall)
         } else {
-            (may_rotate && (has_waited || self.rules.rotates(is_requested))).then_some(Complaint::Rotation)
+            (may_rotate && (has_waited || self.rules.rotates(is_requested && !is_excused)))
+                .then_some(Complaint::Rotation)
         }
     }
 
@@ -217,7 +244,7 @@ impl<B: BftBlock, R: BftRules> Bft<B, R> {
     /// Doubles the timeouts once terms have ended in a stall under `f + 1` leaders, so under an honest one. Half of T4
     /// counts as a stall, because T5 may end each term before T4 does.
     fn back_off_if_stalled(&mut self) {
-        if self.timers.online.since(self.timers.progress_at) >= self.timeout_ms(3) / 2 {
+        if self.timers.online.since(self.timers.progress_at) >= self.timeout_ms(Timeout::Stall) / 2 {
             self.timers.stalled_under.extend(self.leader_or_candidate());
         }
         if self.timers.stalled_under.len() > tolerated(self.members_at(self.commit).voters.len()) {
