@@ -17,6 +17,7 @@ mod network;
 mod scenario;
 
 // Tests.
+mod bft;
 mod bft_model;
 mod election_storm;
 mod failover;

@@ -1,7 +1,7 @@
 //! `cargo xtask simulate`: runs seeds of the deterministic simulator, or traces one.
 //!
-//! The simulators are part of `quipu-consensus` and `quipu-chord`. This only builds and runs the examples that drive
-//! them.
+//! The simulators are part of `quipu-consensus` and `quipu-chord`. This only builds and runs the examples or the test
+//! that drive them.
 
 use std::path::Path;
 use std::process::Command;
@@ -28,6 +28,8 @@ enum Engine {
     Paxos,
     /// Each node picks one of the two whenever it starts.
     Mixed,
+    /// BFT engines, with each dishonest voter running twice.
+    Bft,
     /// Archive peers in a Chord ring.
     Chord,
 }
@@ -86,6 +88,7 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
         Engine::Raft => "raft",
         Engine::Paxos => "paxos",
         Engine::Mixed => "mixed",
+        Engine::Bft => return run_bft(root, options),
         Engine::Chord => return run_chord(root, options),
     };
     ensure!(!options.scale, "--scale works only with --engine chord");
@@ -119,7 +122,8 @@ pub(crate) fn run(root: &Path, options: &Options) -> anyhow::Result<()> {
     run_simulator(&mut cargo, options, &numbers)
 }
 
-fn run_chord(root: &Path, options: &Options) -> anyhow::Result<()> {
+/// Refuses the options that only the simulator of Raft and Paxos has.
+fn refuse_fault_options(engine: &str, options: &Options) -> anyhow::Result<()> {
     for (name, is_given) in [
         ("--seconds", options.seconds.is_some()),
         ("--frail-disks", options.frail_disks > 0),
@@ -129,8 +133,38 @@ fn run_chord(root: &Path, options: &Options) -> anyhow::Result<()> {
         ("--topologies", options.topologies.is_some()),
         ("--participant replica", options.participant == Participant::Replica),
     ] {
-        ensure!(!is_given, "{name} does not apply to --engine chord");
+        ensure!(!is_given, "{name} does not apply to --engine {engine}");
     }
+    Ok(())
+}
+
+/// The BFT simulator is a test, which takes its options from the environment.
+fn run_bft(root: &Path, options: &Options) -> anyhow::Result<()> {
+    refuse_fault_options("bft", options)?;
+    ensure!(!options.scale, "--scale works only with --engine chord");
+    ensure!(
+        options.minutes.is_none(),
+        "--minutes does not apply to --engine bft; use --seeds"
+    );
+    let (first, seeds, lines) = match options.trace {
+        Some(seed) => (seed, 1, options.lines),
+        None => (options.first_seed, options.seeds.unwrap_or(2_000), 0),
+    };
+    let variables = [
+        (quipu_testkit::FIRST_SEED, first),
+        ("QUIPU_SEEDS", seeds),
+        ("QUIPU_TRACE_LINES", lines),
+    ];
+    let mut cargo = command::cargo(
+        root,
+        &variables.map(|(name, value)| (name.to_owned(), value.to_string())),
+    );
+    cargo.args(["test", "--release", "--package", "quipu-consensus", "--test", "it"]);
+    execute(cargo.args(["--", "--nocapture", "bft::twins::no_seed_violates_an_invariant"]))
+}
+
+fn run_chord(root: &Path, options: &Options) -> anyhow::Result<()> {
+    refuse_fault_options("chord", options)?;
     let mut cargo = command::example(root, &[], "quipu-chord", "simulate");
     run_simulator(cargo.args(options.scale.then_some("--scale")), options, &[])
 }
@@ -147,6 +181,10 @@ fn run_simulator(cargo: &mut Command, options: &Options, numbers: &[(&str, Optio
     for (name, value) in shared.iter().chain(numbers) {
         cargo.args(value.iter().flat_map(|value| [(*name).to_owned(), value.to_string()]));
     }
+    execute(cargo)
+}
+
+fn execute(cargo: &mut Command) -> anyhow::Result<()> {
     println!("$ {}", command::display(cargo));
     ensure!(
         command::succeeds(cargo)?,
