@@ -236,6 +236,8 @@ struct ClientInner {
     /// Whether the client has warned that it trusts a node.
     has_warned: AtomicBool,
     failure_checks: tokio::sync::Semaphore,
+    /// Limits the copies of waiting transactions that are in flight; see [`copies`].
+    copies: tokio::sync::Semaphore,
     rules: rules::RuleCache,
     #[cfg(feature = "private")]
     memberships: tenure::MembershipCache,
@@ -372,6 +374,7 @@ impl Client {
             expiry: Mutex::default(),
             has_warned: AtomicBool::new(false),
             failure_checks: tokio::sync::Semaphore::new(verified::MAX_FAILURE_CHECKS),
+            copies: tokio::sync::Semaphore::new(router::MAX_OVERDUE),
             rules: rules::RuleCache::default(),
             #[cfg(feature = "private")]
             memberships: tenure::MembershipCache::default(),

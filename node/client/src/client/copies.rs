@@ -53,6 +53,7 @@ impl Client {
         loop {
             let (router, next_round) = (self.router(), instant_after(SUBMISSION_TIMEOUT));
             for node in router.nodes.iter().skip(router.trusted_with_submissions()) {
+                let _permit = self.0.copies.acquire().await;
                 let response = timeout_at(
                     instant_after(SUBMISSION_TIMEOUT),
                     node.call(&router.dialler, &request, sent),

@@ -13,6 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quipu_crypto::id::Slot;
 use quipu_crypto::key::PublicKey;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::dial::Dialler;
@@ -43,6 +44,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// On a BFT chain, how long one node may hold a transaction before the next gets it too. It doubles with each round.
 pub(super) const SUBMISSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How many such transactions are passed on at a time. In an overload all are late, and copies of all would multiply it.
+pub(super) const MAX_OVERDUE: usize = 32;
 /// Replaces a deadline that would overflow `Instant`.
 const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -69,6 +72,8 @@ pub(super) struct RequestRouter {
     pub(super) preferred: AtomicUsize,
     /// From this time on, a request may start a search for that node. A failover brings it forward.
     next_search: Mutex<Instant>,
+    /// A permit for each of [`MAX_OVERDUE`] transactions, held until it has an outcome.
+    overdue: Semaphore,
 }
 
 /// Why routing ended without a response.
@@ -95,6 +100,7 @@ impl RequestRouter {
             key,
             affinity,
             preferred: AtomicUsize::new(0),
+            overdue: Semaphore::new(MAX_OVERDUE),
             next_search: Mutex::new(instant_after(SEARCH_INTERVAL)),
         })
     }
@@ -149,7 +155,7 @@ impl RequestRouter {
                 self.nodes.len()
             }
         };
-        let mut patience = SUBMISSION_TIMEOUT;
+        let (mut patience, mut permit) = (SUBMISSION_TIMEOUT, None);
         let mut backoff = INITIAL_BACKOFF;
         let mut index = self.preferred.load(Ordering::Relaxed);
         if !self.nodes.get(index).is_none_or(RemoteNode::is_connected) {
@@ -168,14 +174,20 @@ impl RequestRouter {
             index = if index < count { index } else { 0 };
             let node = self.nodes.get(index).ok_or(RoutingError::GaveUp)?;
             // The request timeout is not enough, because a dishonest node can postpone it with other responses.
-            let attempt_deadline = if may_be_censored && count > 1 {
-                instant_after(patience).min(deadline)
-            } else {
-                deadline
+            let overdue = async {
+                sleep(patience).await;
+                if permit.is_none() {
+                    permit = self.overdue.acquire().await.ok();
+                }
             };
-            let (sent, result) = self.attempt(node, &request, attempt_deadline).await;
-            let expired = (attempt_deadline < deadline).then_some(Err(AttemptError::TimedOut(patience)));
-            let Some(result) = result.or(expired) else {
+            let sent = AtomicBool::new(false);
+            let result = tokio::select! {
+                biased;
+                result = timeout_at(deadline, node.call(&self.dialler, &request, &sent)) => result.ok(),
+                () = overdue, if may_be_censored && count > 1 => Some(Err(AttemptError::TimedOut(patience))),
+            };
+            let sent = sent.into_inner();
+            let Some(result) = result else {
                 attempts.on_deadline(index, sent, pending_error(&node.endpoint.address));
                 return Err(RoutingError::GaveUp);
             };
