@@ -78,12 +78,7 @@ impl Tolerance {
     /// to check each certified block, and for writes to go on.
     fn rows(&self) -> [(usize, usize); 3] {
         if self.rule == QuorumRule::Byzantine {
-            let tolerated = self.row(|voters| self.rule.tolerated(voters));
-            return [
-                tolerated,
-                self.row(|voters| self.rule.size(voters).saturating_sub(1)),
-                tolerated,
-            ];
+            return [self.row(|voters| self.rule.tolerated(voters)); 3];
         }
         // Two quorums share two voters if the number of voters is even, and otherwise one.
         let is_changing = self.sets.len() > 1;
@@ -171,8 +166,8 @@ mod tests {
             rule: QuorumRule::Byzantine,
             ..tolerance(&[set], 2)
         };
-        assert_eq!(bft(&[1; 5]).rows(), [(1, 1), (3, 3), (1, 1)]);
-        assert_eq!(bft(&[2, 2, 2, 1]).rows(), [(2, 1), (4, 2), (2, 1)]);
+        assert_eq!(bft(&[1; 5]).rows(), [(1, 1); 3]);
+        assert_eq!(bft(&[2, 2, 2, 1]).rows(), [(2, 1); 3]);
         assert_eq!(bft(&[2, 2, 2, 1]).warning(), None);
         assert!(bft(&[2, 2, 2]).warning().unwrap().contains("fewer than a third"));
         assert!(bft(&[3]).warning().unwrap().contains("fewer than four"));

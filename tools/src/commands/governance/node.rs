@@ -267,7 +267,9 @@ async fn start_transfer(client: &Client, to: Option<Slot>, timeout: Duration) ->
 async fn rotate_to(client: &Client, target: Slot, timeout: Duration) -> Result<(), CliError> {
     let (mut backoff, mut asked) = (Backoff::new(timeout), BTreeMap::new());
     while backoff.wait().await {
-        let status = client.reader(timeout).node(target).status().await?;
+        let status = client.reader(timeout).node(target).status().await;
+        let status =
+            status.map_err(|error| CliError::from(error).context("the named voter must be running to lead"))?;
         let Some(leader) = status.leader else { continue };
         if leader == target {
             return Ok(());

@@ -18,6 +18,15 @@ pub(super) fn run_checks(network: &Connectivity, voters: &[Slot], rule: QuorumRu
 fn check_links(network: &Connectivity, voters: &[Slot], rule: QuorumRule) -> Option<Diagnosis> {
     const CHECK: &str = "links";
     let (summary, cuts) = (network.summary()?, network.cut_lines());
+    let (is_bft, has_quorum) = (rule == QuorumRule::Byzantine, network.may_reach_quorum(voters, rule));
+    if cuts.is_empty() && is_bft && !has_quorum {
+        let detail = format!("{summary}, but a quorum is {} voters", rule.size(voters.len()));
+        return Some(Diagnosis::warning(
+            CHECK,
+            detail,
+            "start the other voters; nothing is committed until then",
+        ));
+    }
     if cuts.is_empty() {
         return Some(Diagnosis::passed(CHECK, summary));
     }
@@ -25,7 +34,6 @@ fn check_links(network: &Connectivity, voters: &[Slot], rule: QuorumRule) -> Opt
         .engines()
         .iter()
         .any(|(engine, _)| *engine == OrderingEngine::Raft);
-    let (is_bft, has_quorum) = (rule == QuorumRule::Byzantine, network.may_reach_quorum(voters, rule));
     let outlook = if is_bft && has_quorum {
         "the BFT engine needs two thirds of the voters to reach each other, and cut links can make its leader change often"
     } else if is_bft {
@@ -87,5 +95,8 @@ mod tests {
         assert!(three.advice.contains("nothing can be committed"), "{three:?}");
         let four = check(OrderingEngine::Bft, |_, high| high <= 4);
         assert!(four.advice.contains("the BFT engine needs"), "{four:?}");
+        let running = network(3, OrderingEngine::Bft, |_, _| true);
+        let few = check_links(&running, &[1, 2, 3, 4, 5].map(Slot), QuorumRule::Byzantine).unwrap();
+        assert!(few.detail.ends_with("a quorum is 4 voters"), "{few:?}");
     }
 }

@@ -82,7 +82,7 @@ pub(super) fn run_checks(
     let (own, others): (Vec<NodeProbe>, Vec<NodeProbe>) = probes
         .into_iter()
         .partition(|probe| probe.node.incarnation == prepared.incarnation);
-    let mut diagnoses: Vec<Diagnosis> = own.iter().map(|own| check_local_node(own, running)).collect();
+    let mut diagnoses: Vec<Diagnosis> = own.iter().map(|own| check_local_node(own, running, rule)).collect();
     if own.is_empty() {
         let advice = "have the administrators add it with `quipu node add` and its node.pub.toml; it waits until then";
         diagnoses.push(Diagnosis::warning(
@@ -137,13 +137,19 @@ fn ahead_ms(sent_at_ms: u64, round_trip: Duration, metrics: &NodeMetrics) -> Opt
 }
 
 /// Checks the status of the local node.
-fn check_local_node(probe: &NodeProbe, running: bool) -> Diagnosis {
+fn check_local_node(probe: &NodeProbe, running: bool, rule: QuorumRule) -> Diagnosis {
     const CHECK: &str = "this node";
     match &probe.result {
         Ok((status, ..)) if status.disk.full => Diagnosis::failed(
             CHECK,
             "is running, but accepts no blocks: its disk is full",
             "free up space on its disk",
+        ),
+        Ok((status, ..)) if rule == QuorumRule::Byzantine && status.role == "recovering" => Diagnosis::failed(
+            CHECK,
+            "has lost writes, and signs nothing until the other voters have committed a block",
+            "start them; if too few are left, stop this node, remove its `watermark` file and start it, which makes it \
+             count as a dishonest voter",
         ),
         Ok((status, ..)) if status.leader.is_none() => {
             if let Some(sync) = status.arriving.as_ref().filter(|sync| sync.step != SyncPhase::History) {
