@@ -5,6 +5,7 @@
 
 mod archive;
 mod etcd;
+mod failover;
 mod gateway;
 mod host;
 mod http;
@@ -27,7 +28,7 @@ use std::path::{Path, PathBuf};
 
 use crate::{command, setup};
 
-/// The arguments to `quipu bench` of the headline workload, which runs on three nodes.
+/// The arguments to `quipu bench` of the headline workload.
 const HEADLINE: &str = "--senders 200 --keys random --value-bytes 200 --clients 1024";
 
 #[derive(clap::Args)]
@@ -89,9 +90,14 @@ struct Programs {
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
     /// The engine of their nodes (default: raft). Those of --against always run Raft, so pass the same build there to
-    /// compare the engines.
-    #[arg(long, value_parser = ["raft", "paxos"])]
+    /// compare the engines. With bft, the networks of both have four nodes instead of three.
+    #[arg(long, value_parser = ["raft", "paxos", "bft"])]
     engine: Option<String>,
+}
+
+/// The size of all networks in a comparison with `engine`, for a workload that otherwise has `usual` nodes.
+fn node_count<'a>(engine: Option<&str>, usual: &'a str) -> &'a str {
+    if engine == Some("bft") { "4" } else { usual }
 }
 
 impl Programs {

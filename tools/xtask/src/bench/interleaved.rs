@@ -14,9 +14,9 @@ use quipu_testkit::Process;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::Programs;
 use super::network::Network;
 use super::report::Metric;
+use super::{Programs, node_count};
 use crate::cleanup::CleanupGuard;
 
 /// The length of a turn: much longer than a put, and much shorter than the drift in the machine's speed.
@@ -56,9 +56,10 @@ fn compare(other: &Path, ours: &Path, engine: Option<&str>, folder: &Path) -> an
         Network::new(other, folder.join("other")),
         Network::new(ours, folder.join("ours")).with_engine(engine),
     ];
-    println!("\n== 3 nodes, put, 1 client, in turns of {TURN:?}");
+    let nodes = node_count(engine, "3");
+    println!("\n== {nodes} nodes, put, 1 client, in turns of {TURN:?}");
     for network in &networks {
-        network.start("3")?;
+        network.start(nodes)?;
     }
     let (mut clients, report) = (Vec::new(), |network: &Network| network.dir.with_extension("json"));
     for network in &networks {

@@ -16,7 +16,7 @@ use summary::Turn;
 
 use super::etcd::Etcd;
 use super::testbed::Testbed;
-use super::{HEADLINE, Programs, archive, gateway, host, import, mirror, rules, witness};
+use super::{HEADLINE, Programs, archive, failover, gateway, host, import, mirror, rules, witness};
 use crate::check::Outcome;
 use crate::cleanup::CleanupGuard;
 use crate::setup::{self, Purpose};
@@ -107,6 +107,8 @@ enum Workload {
     GatewayMarkers,
     /// `quipu tx import` of an NDJSON file.
     Import,
+    /// The time from `kill -9` of the leader until a new put is applied.
+    Failover,
     /// Shipments under the example rules. Its baseline is `no-rules`.
     Rules,
     /// The headline workload with shipments as values.
@@ -163,6 +165,7 @@ impl Workload {
             Self::GatewayLone => |testbed| gateway::measure(testbed, 1, &[]),
             Self::Gateway => |testbed| gateway::measure(testbed, gateway::CALLERS, &[]),
             Self::GatewayMarkers => gateway::measure_markers,
+            Self::Failover => failover::measure,
             Self::Import => import::measure,
             Self::MirrorSqlite => mirror::measure_sqlite,
             Self::MirrorPostgres => mirror::measure_postgres,
@@ -333,6 +336,7 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         "ours - client",
         "audit: puts a second",
         "restart, ms",
+        "until writes resume, ms",
         "payments a second",
         "fill-start: bytes",
         "fill-rest: peak",

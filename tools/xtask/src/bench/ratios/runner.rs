@@ -11,7 +11,7 @@ use crate::bench::network::Network;
 use crate::bench::nodes::{Nodes, Usage};
 use crate::bench::report::field;
 use crate::bench::testbed::Testbed;
-use crate::bench::{restart, rules};
+use crate::bench::{node_count, restart, rules};
 use crate::cleanup::CleanupGuard;
 
 /// The timeout of a transaction. It outlasts a write stall or the rebuild of an index, but not the transaction's lifetime.
@@ -77,7 +77,10 @@ impl TurnRunner<'_> {
 
     /// Starts `network`, creating it if necessary, prepares it for the workload, and waits until it is idle.
     fn set_up(&self, network: &Network, workload: Workload) -> anyhow::Result<Nodes> {
-        network.start(if workload == Workload::Archive { "1" } else { "3" })?;
+        network.start(node_count(
+            self.engine,
+            if workload == Workload::Archive { "1" } else { "3" },
+        ))?;
         // Whatever a node does only at its first write must not fall into the turn.
         network.run(&["tx", "put", "bench/warm-up", "x", "--timeout", TIMEOUT])?;
         match workload {
