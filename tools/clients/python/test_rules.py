@@ -141,6 +141,8 @@ class Rules(unittest.TestCase):
         self.assertEqual([asset.issue(5, payee="client/till", id="py")["repeated"] for _ in range(2)], [False, True])
         failed = self.refused("limit", asset.hold, "5.01", payee="client/till", id="py-more", deadline=2**52)
         self.assertEqual((failed.rule["message"], str(failed)[:15]), ("Too much.\u202e", r"Too much.\u202e"))
+        if os.environ.get("QUIPU_TEST_ENGINE") == "bft":
+            return  # BFT shards are at level 7 from the start.
         with self.assertRaisesRegex(quipu.Failed, "needs protocol level 6"):
             asset.allow(1, spender="ben", deadline=2**52, id="py-early")
 

@@ -29,8 +29,13 @@ impl Networks {
     fn up(names: &'static [&'static str], options: &str) -> Self {
         let folder = Network::none();
         let networks = Self { folder, names };
+        let nodes = if quipu_testkit::is_bft() {
+            "--engine bft"
+        } else {
+            "--nodes 1"
+        };
         for name in names {
-            networks.ok(name, &format!("network up --nodes 1 --detach {options}"));
+            networks.ok(name, &format!("network up {nodes} --detach {options}"));
         }
         networks
     }

@@ -28,6 +28,7 @@ mod assets;
 mod audit;
 mod backup;
 mod bench;
+mod bft;
 mod ceremony;
 mod cli_reference;
 mod clients;

@@ -34,7 +34,12 @@ fn top_and_doctor_see_a_sound_network_and_who_is_missing() {
     assert_eq!(roles.iter().filter(|role| *role == "leader").count(), 1, "{top}");
     assert!(listed(&top).iter().all(|node| node["memory"] != Value::Null), "{top}");
 
-    assert!(listed(&top).iter().all(|node| node["engine"] == "raft"), "{top}");
+    assert!(
+        listed(&top)
+            .iter()
+            .all(|node| node["engine"] == quipu_testkit::engine("raft")),
+        "{top}"
+    );
 
     let checks = examined(&network, &leader, 0);
     assert_eq!(verdicts(&checks, "peer"), ["fine", "fine"], "{checks:?}");

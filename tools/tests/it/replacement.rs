@@ -14,7 +14,10 @@ fn archiving_network(nodes: u32) -> Network {
     let network = Network::created(nodes);
     fs::create_dir(network.path("node1/cold")).unwrap();
     network.configure("node1", |config| config + "[archive]\nplace = 'cold'\n");
-    network.ok("network up --detach --engine paxos");
+    network.ok(&format!(
+        "network up --detach --engine {}",
+        quipu_testkit::engine("paxos")
+    ));
     network
 }
 
@@ -27,10 +30,13 @@ fn has_first_nodes_settings(network: &Network, dir: &str) -> bool {
             .is_some_and(|archive| archive.place.ends_with("/node1/cold"))
 }
 
-/// Runs `network up`, and returns the name, slot and engine of each node. All must be running.
+/// Runs `network up`, and returns the name and slot of each node. All must be running the first node's engine.
 #[track_caller]
 fn up(network: &Network) -> Vec<String> {
-    let describe = |node: &Value| ["name", "slot", "engine"].map(|field| text(&node[field])).join(" ");
+    let describe = |node: &Value| {
+        assert_eq!(node["engine"], quipu_testkit::engine("paxos"), "{node}");
+        ["name", "slot"].map(|field| text(&node[field])).join(" ")
+    };
     listed(&network.ok("network up --detach"))
         .iter()
         .map(describe)
@@ -70,7 +76,7 @@ fn network_up_starts_a_replacement_instead_of_the_old_node() {
     daemon::init(&network.path("elsewhere"), "node1");
     network.ok("node replace node1 elsewhere/node1/node.pub.toml");
     assert!(has_first_nodes_settings(&network, "elsewhere/node1"));
-    assert_eq!(up(&network), ["node2 2 paxos", "node3 3 paxos", "node1 4 paxos"]);
+    assert_eq!(up(&network), ["node2 2", "node3 3", "node1 4"]);
     // Only the store of a stopped node can be verified.
     network.ok("verify node1 --genesis genesis.toml");
 }
@@ -91,14 +97,14 @@ mod full_tier {
         network.ok(&format!("node replace node1 spare/node.pub.toml {remote}"));
         network.ok(&format!("node promote spare {remote}"));
         network.ok("network down");
-        assert_eq!(up(&network), ["node2 2 paxos", "node3 3 paxos", "spare 4 paxos"]);
+        assert_eq!(up(&network), ["node2 2", "node3 3", "spare 4"]);
         by_hand.stop();
         up(&network);
 
         network.ok("node remove node2 node3");
         network.down();
         fs::remove_dir_all(network.path("node2")).unwrap();
-        assert_eq!(up(&network), ["spare 4 paxos"]);
+        assert_eq!(up(&network), ["spare 4"]);
         network.down();
         let height = |source| network.ok(&format!("archive create {source} --to archive"))["source_height"].clone();
         assert_eq!(height("."), height("spare"));

@@ -2,7 +2,20 @@
 
 use std::path::Path;
 
+use quipu_genesis::GenesisDocument;
+
+use super::network::chain_format;
 use super::quipu;
+
+/// In a run on BFT, changes the engine of an unsigned genesis, because `genesis new` would insist on four voters. A
+/// network without certificates cannot have that engine.
+pub(crate) fn select_engine(file: &Path) {
+    let mut document = GenesisDocument::read(file).unwrap();
+    if quipu_testkit::is_bft() && document.membership.parameters.certificates {
+        document.format = chain_format();
+        std::fs::write(file, document.to_toml()).unwrap();
+    }
+}
 
 /// The organisations of a network that is being founded in a folder.
 pub(crate) struct Founding<'a> {
@@ -34,6 +47,7 @@ impl<'a> Founding<'a> {
     pub(crate) fn sign(&self, options: &str) {
         let files = String::from_iter(self.organisations.iter().map(|(name, _)| format!(" {name}.toml")));
         self.run(&format!("genesis new {options} --out genesis.toml{files}"));
+        select_engine(&self.dir.join("genesis.toml"));
         for (_, key) in &self.organisations {
             self.run(&format!("genesis sign genesis.toml --key {key}"));
         }

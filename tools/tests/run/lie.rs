@@ -7,12 +7,15 @@ use quipu_crypto::id::{Height, NetworkId, Slot, Term, TimeMs};
 use quipu_crypto::key_file;
 use quipu_fixtures::fixture::certificate;
 use quipu_genesis::ceremony;
-use quipu_ledger::block::{BlockKind, ExecutionCommitment, HEADER_VERSION, Header};
+use quipu_ledger::block::{BlockKind, ExecutionCommitment, Header};
 use quipu_ledger::certificate::CommitStatement;
 use quipu_ledger::codec;
 use quipu_ledger::evidence::{Evidence, HALT_PROOF_VERSION, HaltProof, LocalClaim, Misbehaviour};
+use quipu_ledger::quorum::QuorumRule;
 use quipu_ledger::receipt::{Certification, CertifiedHeader, MembershipAnchor};
 use quipu_ledger::vote::EngineId;
+
+use crate::run::network::chain_format;
 
 fn network_id(folder: &Path) -> NetworkId {
     ceremony::read_complete(&folder.join("genesis.toml"))
@@ -33,7 +36,10 @@ pub(crate) fn evidence(folder: &Path, by: u32) -> Vec<u8> {
             hash: Hash::from_bytes([block; 32]),
             membership: Height::ZERO,
         };
-        (statement, key.sign(&statement.digest()))
+        (
+            statement,
+            key.sign(&statement.digest_under(QuorumRule::of(chain_format()))),
+        )
     });
     let lie = Misbehaviour::in_stored(Slot(by), said[0], said[1]).unwrap();
     Evidence::of_founder(lie).encode()
@@ -42,7 +48,7 @@ pub(crate) fn evidence(folder: &Path, by: u32) -> Vec<u8> {
 /// Returns the halt proof of a node that stopped because node2 and node3 signed a block that conflicts with its own.
 pub(crate) fn overruled(folder: &Path) -> Vec<u8> {
     let header = Header {
-        version: HEADER_VERSION,
+        version: chain_format(),
         network: network_id(folder),
         height: Height(7),
         term: Term(3),

@@ -8,7 +8,8 @@ use std::process::Command;
 use quipu_crypto::key::SecretKey;
 use quipu_crypto::key_file;
 use quipu_genesis::{NodeFile, development};
-use quipu_testkit::{print_logs_on_failure, wait_for, wait_until};
+use quipu_ledger::block::{BFT_HEADER_VERSION, HEADER_VERSION};
+use quipu_testkit::{is_bft, print_logs_on_failure, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -39,6 +40,7 @@ impl Network {
     /// Starts `shards` shards of one node each. Their ports are not reserved, so they cannot be restarted.
     pub(crate) fn sharded(shards: u32) -> Self {
         let network = Self::none();
+        prepare_shards(network.dir(), shards, 1);
         network.ok(&format!("network up --shards {shards} --nodes 1 --detach"));
         network
     }
@@ -146,6 +148,18 @@ pub(crate) fn create(dir: &Path, nodes: u32) {
     create_ledger(dir, "development", nodes, &[dir]);
 }
 
+/// In a run on BFT, creates the ledgers for `network up --shards`, which would insist on four nodes in each.
+pub(crate) fn prepare_shards(root: &Path, shards: u32, nodes: u32) {
+    for name in (1..=shards).filter(|_| is_bft()).map(|number| format!("shard{number}")) {
+        create_ledger(&root.join(&name), &name, nodes, &[root, &root.join(&name)]);
+    }
+}
+
+/// The chain format of the networks that tests create.
+pub(crate) fn chain_format() -> u8 {
+    if is_bft() { BFT_HEADER_VERSION } else { HEADER_VERSION }
+}
+
 /// Like [`create`]. It puts the keys into each of `key_dirs`, and reuses those that the first already has.
 pub(crate) fn create_ledger(dir: &Path, name: &str, nodes: u32, key_dirs: &[&Path]) {
     fs::create_dir_all(dir).unwrap();
@@ -161,7 +175,8 @@ pub(crate) fn create_ledger(dir: &Path, name: &str, nodes: u32, key_dirs: &[&Pat
         key
     });
     let now = quipu_node::clock::wall();
-    let genesis = development::genesis(name, now, &nodes, &administrator, client.public()).unwrap();
+    let genesis =
+        development::genesis_in_format(chain_format(), name, now, &nodes, &administrator, client.public()).unwrap();
     for folder in nodes.iter().map(|node| node.name.as_str()).chain([""]) {
         genesis.write(&dir.join(folder).join("genesis.toml")).unwrap();
     }

@@ -4,6 +4,7 @@
 //! Everything is built with `--release`. The last line counts the tests and checks.
 
 mod background;
+mod bft;
 pub(crate) mod changed;
 mod count;
 mod soak;
@@ -66,6 +67,7 @@ pub(crate) fn run(root: &Path, full: bool) -> anyhow::Result<()> {
             runner.env(quipu_testkit::SshAgent::PKCS11_TOOLS, &suite.target);
         }
         suite.run_tests("tests of the full tier only", runner)?;
+        suite.bft()?;
         suite.spark()?;
         suite.check("benchmark against etcd", |suite| {
             bench::ratios::check(root, &suite.output_folder().join("release"))
@@ -201,10 +203,15 @@ impl<'a> Suite<'a> {
 
     /// The command that runs all tests, or only the ignored ones whose name contains `ignored`.
     fn test_runner(&self, ignored: Option<&str>) -> Command {
+        self.runner_for("--tests", ignored)
+    }
+
+    /// Like [`Self::test_runner`], for the test binaries that cargo's options `targets` select.
+    fn runner_for(&self, targets: &str, ignored: Option<&str>) -> Command {
         let nextest = setup::nextest().is_some();
         let mut runner = self.compile(
             if nextest { "nextest run" } else { "test" },
-            "--tests --no-fail-fast --",
+            &format!("{targets} --no-fail-fast --"),
         );
         // Cargo's own runner knows nothing of the limits in .config/nextest.toml.
         runner.args((!nextest).then_some("--test-threads=1"));

@@ -9,6 +9,7 @@
 //! - The gateway's default address stands for a reserved one. Background jobs end with the page.
 //! - `java` commands are left out if there is no JDK, which only the full tier needs. No other command may depend on them.
 
+mod bft;
 #[cfg(test)]
 mod links;
 mod pattern;
@@ -72,7 +73,9 @@ pub(crate) fn run(root: &Path, chosen: &[String], built: Option<&Path>) -> anyho
     let programs = setup::programs(root, built)?;
     let all = pages(root)?;
     for page in if chosen.is_empty() { &all } else { chosen } {
-        check(root, page, &programs)?.report(quipu_testkit::is_ci()).map(drop)?;
+        check_on(root, page, &programs, quipu_testkit::is_bft())?
+            .report(quipu_testkit::is_ci())
+            .map(drop)?;
     }
     Ok(())
 }
@@ -88,9 +91,20 @@ pub(crate) fn pages(root: &Path) -> anyhow::Result<Vec<String>> {
 
 /// Tests one page with built programs.
 pub(crate) fn check(root: &Path, page: &str, programs: &Path) -> anyhow::Result<Outcome> {
+    check_on(root, page, programs, false)
+}
+
+/// Like [`check`]. With `is_bft`, each development network of the page has four nodes and the BFT engine.
+pub(crate) fn check_on(root: &Path, page: &str, programs: &Path, is_bft: bool) -> anyhow::Result<Outcome> {
     let text = std::fs::read_to_string(root.join(page)).with_context(|| format!("cannot read {page}"))?;
     let text = text.replace("127.0.0.1:7300", &quipu_testkit::reserve_address().to_string());
     let mut steps = parse_commands(page, &text)?;
+    if is_bft {
+        ensure!(
+            bft::adapt(&mut steps),
+            "{page} creates no development network to run on BFT"
+        );
+    }
     if quipu_testkit::find_program("javac").is_none() {
         for step in steps.extract_if(.., |step| step.command.starts_with("java ")) {
             println!("{page}:{}: left out, because no JDK is installed", step.line);

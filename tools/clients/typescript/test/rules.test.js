@@ -142,6 +142,7 @@ test("payments are limited, and can be repeated", live, async () => {
   for (const repeated of [false, true]) assert.equal((await asset.issue("5", { payee, id: "ts" })).repeated, repeated);
   const { rule, message } = await refused("limit", asset.transfer("5.01", { payee, id: "ts-more" }));
   assert.deepEqual([rule.message, message.split(" (")[0]], ["Too much.\u202e", "Too much.\\u{202e}"]);
+  if (process.env.QUIPU_TEST_ENGINE === "bft") return; // BFT shards are at level 7 from the start.
   await assert.rejects(asset.allow(1n, { spender: "ben", deadline: 2 ** 52, id: "ts-early" }), /protocol level 6/);
 });
 

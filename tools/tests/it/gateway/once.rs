@@ -289,9 +289,15 @@ mod full_tier {
     fn payments_and_puts_happen_once_on_paxos() {
         let network = bank(3);
         network.down();
-        network.ok("network up --detach --engine paxos");
+        network.ok(&format!(
+            "network up --detach --engine {}",
+            quipu_testkit::engine("paxos")
+        ));
         write_during_kills(&network, 240);
-        assert_eq!(wait_for_leader(|| network.status())["engine"], "paxos");
+        assert_eq!(
+            wait_for_leader(|| network.status())["engine"],
+            quipu_testkit::engine("paxos")
+        );
     }
 
     #[test]

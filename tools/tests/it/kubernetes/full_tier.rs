@@ -315,8 +315,9 @@ impl Release {
         self.sh("quipu key generate admin.key
             quipu genesis organisation acme --administrator admin.key --member app=member.key --out acme.toml \
                 --node quipu-node-0.toml --node quipu-node-1.toml --node quipu-node-2.toml
-            quipu genesis new --name trade acme.toml --out genesis.toml
-            quipu genesis sign genesis.toml --key admin.key");
+            quipu genesis new --name trade acme.toml --out genesis.toml");
+        crate::run::founding::select_engine(&self.shell.volume("tmp").join("genesis.toml"));
+        self.sh("quipu genesis sign genesis.toml --key admin.key");
         self.upload("configmap quipu-genesis", "genesis.toml");
         let objects = self.mountable();
         for pod in &mut self.pods {
@@ -383,8 +384,13 @@ impl Release {
 
     fn restart_each_pod(&mut self) {
         let outcome = self.put_once();
+        let setting = if quipu_testkit::is_bft() {
+            "max_clients=500"
+        } else {
+            "engine='paxos'"
+        };
         self.api
-            .helm("upgrade quipu --reuse-values --set=node.config=engine='paxos'");
+            .helm(&format!("upgrade quipu --reuse-values --set=node.config={setting}"));
         let objects = self.mountable();
         for manifest in self.api.desired_pods().into_iter().rev() {
             let name = text(&manifest["metadata"]["name"]);
@@ -403,7 +409,10 @@ impl Release {
         }
         assert_eq!(self.put_once(), outcome);
         for name in NODES {
-            assert!(self.sh(&format!("curl -fsS {name}:7500/version")).contains("paxos"));
+            assert!(
+                self.sh(&format!("curl -fsS {name}:7500/version"))
+                    .contains(quipu_testkit::engine("paxos"))
+            );
         }
         assert_eq!(self.sh("quipu scan down/").matches("written").count(), 6);
     }

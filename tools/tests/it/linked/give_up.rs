@@ -88,7 +88,9 @@ mod full_tier {
         let written = net.ok("shard give-up shard1 --sign request");
         assert_has(&written["warnings"].to_string(), "since its restore are lost");
         let shown = net.ok("request show request").to_string();
-        for part in ["protocol level 6", "gives up", "deletes its keys"] {
+        // BFT shards are at level 7 from the start, so their request has no upgrade.
+        assert_eq!(shown.contains("protocol level 6"), !quipu_testkit::is_bft(), "{shown}");
+        for part in ["gives up", "deletes its keys"] {
             assert_has(&shown, part);
         }
         // This leaves the shard as a command does that is killed after its request.

@@ -212,7 +212,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier: moves buckets twice"]
     fn a_new_shard_inherits_what_is_current() {
-        let net = two_shards("--engine paxos");
+        let net = two_shards(&format!("--engine {}", quipu_testkit::engine("paxos")));
         start(&net, "south");
         net.ok_all(&[
             "key generate clerk.key",
@@ -233,7 +233,9 @@ mod full_tier {
             .run_text(&format!("shard add south {options} --administrator administrator.key"))
             .expect(0)
             .err;
-        assert_has(&added, "engine: paxos on shard1, shard2, shard3; raft on south");
+        if !quipu_testkit::is_bft() {
+            assert_has(&added, "engine: paxos on shard1, shard2, shard3; raft on south");
+        }
         for shard in ["shard3", "south"] {
             assert_eq!(settings(&net, shard), settings(&net, "shard1"));
         }

@@ -105,6 +105,7 @@ fn a_fourth_shard_takes_a_quarter_of_the_keys_under_load_and_loses_no_write() {
     // The tolerance is seven standard deviations of the number of keys that move.
     let (keys, tolerance) = by_tier((2_500, 150), (10_000, 300));
     let (network, nodes) = (Network::none(), by_tier(1, 3));
+    crate::run::network::prepare_shards(network.dir(), 3, nodes);
     network.ok(&format!("network up --shards 3 --nodes {nodes} --detach"));
     let runtime = quipu_client::transport::runtime().unwrap();
     let shards = runtime.block_on(connect(&network));

@@ -176,7 +176,7 @@ mod full_tier {
     #[test]
     #[ignore = "full tier"]
     fn following_outlasts_stalled_and_killed_raft_nodes() {
-        nodes_fail("raft");
+        nodes_fail(quipu_testkit::engine("raft"));
     }
 
     #[test]

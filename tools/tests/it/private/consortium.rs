@@ -53,6 +53,11 @@ impl Consortium {
         test.shell("cp -p acme.key client.key; cp -p acme.administrator administrator.key");
         test.shell("for node in node*; do cp genesis.toml $node; done");
         test.write("value", MARKER);
+        let engine = if test.network.genesis("").is_bft() {
+            "bft"
+        } else {
+            engine
+        };
         test.ok(&format!("network up --detach --engine {engine}"));
         test
     }

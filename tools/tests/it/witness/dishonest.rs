@@ -47,7 +47,10 @@ async fn serve(incoming: quinn::Incoming, lie: Arc<Mutex<Lie>>) -> Option<()> {
 fn one_lying_or_silent_witness_hinders_no_other() {
     let (net, runtime) = (&Network::created(1), quipu_client::transport::runtime().unwrap());
     let _context = runtime.enter();
-    net.ok("network up --detach --engine paxos");
+    net.ok(&format!(
+        "network up --detach --engine {}",
+        quipu_testkit::engine("paxos")
+    ));
     start_witnesses(net, 4);
     net.ok("network stop feeder");
     net.ok("network stop witness1");

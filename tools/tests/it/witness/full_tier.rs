@@ -11,6 +11,7 @@ use crate::run::daemon::{self, daemon};
 #[ignore = "full tier"]
 fn each_shard_has_its_own_witnesses() {
     let net = &Network::none();
+    crate::run::network::prepare_shards(net.dir(), 2, 1);
     net.ok("network up --detach --shards 2 --nodes 1 --witnesses 1");
     net.ok("shard add --timeout 120s");
     let id = put(net);

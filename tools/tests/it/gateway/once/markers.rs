@@ -92,7 +92,7 @@ mod full_tier {
     fn only_the_markers_of_own_members_count_also_on_paxos_after_a_rotation_and_pruning() {
         let network = Network::created(1);
         network.ok_all(&[
-            "network up --engine paxos --detach",
+            &format!("network up --detach --engine {}", quipu_testkit::engine("paxos")),
             "key generate other.key",
             "key generate new.key",
         ]);

@@ -1,0 +1,69 @@
+//! The part of the full tier that repeats the end-to-end tests, and pages of the manual, on BFT chains.
+
+use super::Suite;
+use crate::manual_test;
+
+/// The pages that run on networks of four nodes.
+const PAGES: &[&str] = &[
+    "tutorial",
+    "archive",
+    "archive-peers",
+    "gateway",
+    "mirror",
+    "private",
+    "rules",
+    "shards",
+];
+
+/// The tests of `tools/tests/it` that cannot run on a BFT chain, by a part of their name, and why.
+const SKIPPED: &[(&str, &str)] = &[
+    ("engines::", "they switch between Raft and Paxos"),
+    ("bft::", "they choose their own engines"),
+    ("killed_paxos_nodes", "it repeats another test on Paxos"),
+];
+
+/// The same for `node/tests/cluster`.
+const SKIPPED_OF_NODE: &[(&str, &str)] = &[
+    ("bft::", "they have already run on BFT"),
+    ("client_histories_are", "they choose their engines"),
+    ("partial_partitions::", "they choose their engines"),
+    ("paxos_nodes_enforce", "it needs Paxos"),
+    ("both_listeners_get_a_new", "it needs Paxos"),
+    ("a_silent_peer_is_unreachable", "it needs Paxos"),
+    ("does_not_vote_until_it_has", "only peers could tell of the loss"),
+    (
+        "recovers_whatever_it_has_noted",
+        "removing the watermark accepts a loss",
+    ),
+];
+
+impl Suite<'_> {
+    pub(super) fn bft(&mut self) -> anyhow::Result<()> {
+        let (root, programs) = (self.root, self.output_folder().join("release"));
+        for page in PAGES.iter().map(|name| format!("docs/{name}.md")) {
+            self.check(&format!("{page} on BFT"), |_| {
+                manual_test::check_on(root, &page, &programs, true)
+            });
+        }
+        self.tests_on_bft("cli", SKIPPED)?;
+        self.tests_on_bft("cluster", SKIPPED_OF_NODE)
+    }
+
+    fn tests_on_bft(&mut self, binary: &str, skipped: &[(&str, &str)]) -> anyhow::Result<()> {
+        for (tests, reason) in skipped {
+            println!("   not run on BFT: {tests}: {reason}");
+        }
+        for (name, ignored) in [
+            ("tests on BFT", None),
+            ("tests of the full tier on BFT", Some("full_tier::")),
+        ] {
+            let mut runner = self.runner_for(&format!("--test {binary}"), ignored);
+            runner.args(skipped.iter().flat_map(|(tests, _)| ["--skip", tests]));
+            // The run on Raft has had the full depth. This one varies only the engine.
+            runner.env(quipu_testkit::ENGINE, "bft").env(quipu_testkit::QUICK, "1");
+            runner.env("NEXTEST_TEST_THREADS", "8");
+            self.run_tests(&format!("{binary} {name}"), runner)?;
+        }
+        Ok(())
+    }
+}
