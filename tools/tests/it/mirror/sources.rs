@@ -257,7 +257,8 @@ mod full_tier {
 
         replace_marked(None);
         let mut terminal = Command::new("script");
-        let line = r#"exec "$QUIPU" mirror shown.db --follow --network . --key client.key --output text"#;
+        // The mirror would outlive its terminal, which is killed at the end.
+        let line = r#"exec setpriv --pdeathsig KILL "$QUIPU" mirror shown.db --follow --network . --key client.key --output text"#;
         terminal
             .args(["--flush", "--command", line, "screen"])
             .current_dir(network.dir());
