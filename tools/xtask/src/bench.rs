@@ -46,6 +46,8 @@ pub(crate) struct BenchOptions {
 
 #[derive(clap::Subcommand)]
 enum Benchmark {
+    /// The figures of docs/performance.md, from several runs of `ratios`.
+    Figures(ratios::figures::FiguresOptions),
     /// The workloads of the manual, relative to a baseline, another build and etcd, in alternating turns.
     Ratios(ratios::RatiosOptions),
     /// The latency of a lone put relative to another build, in turns so short that a few percent show.
@@ -111,6 +113,7 @@ impl Programs {
 pub(crate) fn run(root: &Path, options: &BenchOptions) -> anyhow::Result<()> {
     match &options.benchmark {
         None => ratios::run(root, &options.ratios),
+        Some(Benchmark::Figures(options)) => ratios::figures::run(root, options),
         Some(Benchmark::Ratios(options)) => ratios::run(root, options),
         Some(Benchmark::Latency(options)) => interleaved::run(root, options),
         Some(Benchmark::Throughput {

@@ -25,6 +25,7 @@ pub(crate) struct EtcdClient {
     address: SocketAddr,
     connection: SendRequest<Bytes>,
     put_uri: Uri,
+    range_uri: Uri,
 }
 
 impl EtcdClient {
@@ -39,6 +40,7 @@ impl EtcdClient {
             address,
             connection,
             put_uri: uri(address, "KV/Put")?,
+            range_uri: uri(address, "KV/Range")?,
         })
     }
 
@@ -56,6 +58,15 @@ impl EtcdClient {
         self.call(self.put_uri.clone(), &request).await.map(drop)
     }
 
+    /// Reads a key that must exist. Reads are linearizable by default.
+    pub(crate) async fn read(&self, key: &[u8]) -> anyhow::Result<()> {
+        let mut request = Vec::with_capacity(key.len().saturating_add(8));
+        put_bytes(&mut request, 1, key);
+        let response = self.call(self.range_uri.clone(), &request).await?;
+        ensure!(field(response, 4)?.0 == 1, "etcd lacks a key that it has acknowledged");
+        Ok(())
+    }
+
     /// Counts all keys, with a linearizable read.
     pub(crate) async fn count_keys(&self) -> anyhow::Result<u64> {
         // A zero byte as both `key` and `range_end` selects all keys. Field 9 is `count_only`.
@@ -63,7 +74,7 @@ impl EtcdClient {
         put_bytes(&mut request, 1, &[0]);
         put_bytes(&mut request, 2, &[0]);
         request.extend([9 << 3 | VARINT, 1]);
-        let response = self.call(uri(self.address, "KV/Range")?, &request).await?;
+        let response = self.call(self.range_uri.clone(), &request).await?;
         Ok(field(response, 4)?.0)
     }
 

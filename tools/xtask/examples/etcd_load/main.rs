@@ -36,6 +36,9 @@ struct Arguments {
     /// Duration of the run, up to 3600.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
+    /// Write this many keys first, up to 65536, and measure linearizable reads of them instead of puts.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    read_keys: Option<u32>,
     /// The client address of each member.
     #[arg(required = true)]
     members: Vec<SocketAddr>,
@@ -47,7 +50,7 @@ async fn main() -> anyhow::Result<()> {
     let leader = timeout(PATIENCE, find_leader(&arguments.members)).await;
     let leader = leader.with_context(|| format!("etcd has no leader after {PATIENCE:?}"))?;
     let duration = Duration::from_secs(arguments.seconds);
-    let measuring = measure(&leader, arguments.clients, duration);
+    let measuring = measure(&leader, arguments.clients, duration, arguments.read_keys);
     let report = timeout(duration.saturating_add(PATIENCE), measuring).await;
     println!("{}", report.context("etcd has stopped responding")??);
     Ok(())
@@ -67,11 +70,33 @@ async fn find_leader(members: &[SocketAddr]) -> EtcdClient {
     }
 }
 
-async fn measure(leader: &EtcdClient, clients: u32, duration: Duration) -> anyhow::Result<Value> {
+fn numbered_key(number: u32) -> String {
+    format!("{KEY_PREFIX}{number:08x}")
+}
+
+/// Writes `keys` numbered keys, with at most `clients` puts in flight.
+async fn preload(leader: &EtcdClient, clients: u32, keys: u32) -> anyhow::Result<()> {
+    let write_share = |client: EtcdClient, first: u32| async move {
+        for number in (first..keys).step_by(clients.try_into()?) {
+            client.put(numbered_key(number).as_bytes(), &[1; VALUE_BYTES]).await?;
+        }
+        Ok(())
+    };
+    let tasks: JoinSet<_> = (0..clients).map(|first| write_share(leader.clone(), first)).collect();
+    tasks.join_all().await.into_iter().collect()
+}
+
+async fn measure(
+    leader: &EtcdClient,
+    clients: u32,
+    duration: Duration,
+    read_keys: Option<u32>,
+) -> anyhow::Result<Value> {
+    preload(leader, clients, read_keys.unwrap_or(0)).await?;
     let cpu_before = cpu_seconds()?;
     let started = Instant::now();
     let mut tasks: JoinSet<_> = (0..clients)
-        .map(|_| run_client(leader.clone(), started, duration))
+        .map(|_| run_client(leader.clone(), started, duration, read_keys))
         .collect();
     let mut latencies = Vec::new();
     while let Some(result) = tasks.join_next().await {
@@ -79,7 +104,10 @@ async fn measure(leader: &EtcdClient, clients: u32, duration: Duration) -> anyho
     }
     let (seconds, cpu) = (started.elapsed().as_secs_f64(), cpu_seconds()? - cpu_before);
 
-    let (puts, keys) = (latencies.len(), leader.count_keys().await?);
+    let (puts, keys) = (
+        read_keys.map_or(Ok(latencies.len()), usize::try_from)?,
+        leader.count_keys().await?,
+    );
     ensure!(
         usize::try_from(keys) == Ok(puts),
         "etcd acknowledged {puts} puts of new keys, but has {keys} keys"
@@ -88,23 +116,38 @@ async fn measure(leader: &EtcdClient, clients: u32, duration: Duration) -> anyho
     latencies.sort_unstable();
     let percentile = |percent: usize| {
         latencies
-            .get(puts.saturating_mul(percent) / 100)
+            .get(latencies.len().saturating_mul(percent) / 100)
             .map(Duration::as_micros)
     };
+    let latency = json!({"p50": percentile(50), "p99": percentile(99)});
+    if read_keys.is_some() {
+        return Ok(json!({"reads": {"rate": latencies.len() as f64 / seconds, "latency_us": latency}}));
+    }
     Ok(json!({
         "committed": puts.to_string(),
         "seconds": seconds,
         "puts_per_s": puts as f64 / seconds,
-        "latency_us": {"p50": percentile(50), "p99": percentile(99)},
+        "latency_us": latency,
         "client_cpu_us_per_put": cpu * 1e6 / puts as f64,
     }))
 }
 
-/// Sends one put after another, and returns their latencies.
-async fn run_client(client: EtcdClient, started: Instant, duration: Duration) -> anyhow::Result<Vec<Duration>> {
+/// Sends one put or read after another, and returns their latencies.
+async fn run_client(
+    client: EtcdClient,
+    started: Instant,
+    duration: Duration,
+    read_keys: Option<u32>,
+) -> anyhow::Result<Vec<Duration>> {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(RandomState::new().hash_one(()));
     let (mut latencies, mut value) = (Vec::new(), [0; VALUE_BYTES]);
     while started.elapsed() < duration {
+        if let Some(keys) = read_keys {
+            let (key, sent) = (numbered_key(rng.random_range(0..keys)), Instant::now());
+            client.read(key.as_bytes()).await?;
+            latencies.push(sent.elapsed());
+            continue;
+        }
         let key = format!("{KEY_PREFIX}{:032x}", rng.random::<u128>());
         rng.fill_bytes(&mut value);
         let sent = Instant::now();

@@ -42,11 +42,19 @@ impl Etcd {
     }
 
     /// Starts a cluster with its data in `folder`, sends puts, stops it, and returns the report.
-    pub(super) fn measure(&self, folder: &Path, clients: u32, seconds: u32) -> anyhow::Result<Value> {
+    /// With `read_keys`, the load is reads of that many keys instead.
+    pub(super) fn measure(
+        &self,
+        folder: &Path,
+        clients: u32,
+        seconds: u32,
+        read_keys: Option<u32>,
+    ) -> anyhow::Result<Value> {
         let members = MEMBERS.iter().zip(self.addresses);
         let members = Vec::from_iter(members.map(|(name, addresses)| self.start(folder, name, addresses)));
         let mut load = Command::new(&self.load_generator);
         load.args(["--clients", &clients.to_string(), "--seconds", &seconds.to_string()]);
+        load.args(read_keys.map(|keys| format!("--read-keys={keys}")));
         load.args(self.addresses.map(|(client, _)| client.to_string()));
         let output = load.output().context("cannot start etcd_load")?;
         if !output.status.success() {

@@ -3,6 +3,7 @@
 //! A round gives each system one turn with each workload. Only one system runs at a time, and every other round has the
 //! reverse order. Ratios are taken within a round, so that drift in the machine's speed affects all systems alike.
 
+pub(super) mod figures;
 mod runner;
 mod summary;
 
@@ -27,6 +28,9 @@ const BATCH_PUTS: u64 = 100;
 const BATCHED: &str = "--senders 200 --keys random --value-bytes 200 --clients 128 --memory 128";
 /// The arguments of the payments workload.
 const PAYMENTS: &str = "--workload payments --senders 200 --ids random --clients 1024";
+/// The arguments of the reads workload, and the number of keys that it writes first.
+const READS: &str = "--workload mixed --reads 100 --keys uniform --value-bytes 200 --clients 1024";
+const READ_KEYS: u32 = 10_000;
 /// Lets `quipu bench` sign all transactions of a turn in advance. Otherwise it would sign more during the turn of a
 /// faster build.
 const PRESIGN_ALL: &str = "--memory 65536";
@@ -42,7 +46,7 @@ pub(crate) struct RatiosOptions {
     /// Also measure the programs in this folder. This build's `quipu bench` sends the load to both.
     #[arg(long, value_name = "DIR")]
     against: Option<PathBuf>,
-    /// Also measure etcd, with the headline and lone workloads. Unpacks Debian's package if etcd is not on the PATH.
+    /// Also measure etcd, with headline, lone and reads. Unpacks Debian's package if etcd is not on the PATH.
     #[arg(long)]
     etcd: bool,
     /// The workloads, separated by commas. Their baselines run too.
@@ -95,6 +99,8 @@ enum Workload {
     Payments,
     /// The same at the highest protocol level instead of level 1. Its baseline is `payments`.
     PaymentsUpgraded,
+    /// Linearizable reads of 10,000 existing keys, from 1,024 clients.
+    Reads,
     /// One client, which waits for each put.
     Lone,
     /// One caller of the gateway. Its baseline is `lone`.
@@ -183,6 +189,7 @@ impl Workload {
                 return format!("{HEADLINE} {PRESIGN_ALL} {}", rules::arguments(self == Self::Rules));
             }
             Self::FillStart | Self::FillRest | Self::Batched => format!("{BATCHED} --operations {BATCH_PUTS}"),
+            Self::Reads => format!("{READS} --key-count {READ_KEYS} {PRESIGN_ALL}"),
             Self::Lone => format!("--keys random --value-bytes 200 --clients 1 {PRESIGN_ALL}"),
             // With 1 MiB, all but the first 1,024 puts are signed during the turn, as a gateway must sign them.
             Self::Client => format!(
@@ -207,6 +214,8 @@ impl Workload {
         let first_guess = match self {
             // Most of these are signed during the turn, so a surplus costs nothing.
             Self::Batched | Self::Client => return 40_000.0,
+            // Reads are not signed, so a surplus costs little.
+            Self::Reads => return 400_000.0,
             Self::Lone => 4_000.0,
             Self::Payments | Self::PaymentsUpgraded => 20_000.0,
             _ => 30_000.0,
@@ -221,7 +230,7 @@ impl Workload {
     /// The number of clients for etcd, or `None` if etcd does not run this workload.
     const fn etcd_clients(self) -> Option<u32> {
         match self {
-            Self::Headline => Some(1024),
+            Self::Headline | Self::Reads => Some(1024),
             Self::Lone => Some(1),
             _ => None,
         }
@@ -338,6 +347,7 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
         "restart, ms",
         "until writes resume, ms",
         "payments a second",
+        "reads a second",
         "fill-start: bytes",
         "fill-rest: peak",
     ] {
@@ -357,15 +367,8 @@ pub(crate) fn check(root: &Path, programs: &Path) -> anyhow::Result<Outcome> {
 
 /// Runs and prints all rounds, and returns their turns.
 fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<Vec<Turn>> {
-    let other = options.against.as_deref().map(other_quipu).transpose()?;
-    if let (Some(other), None) = (&other, &options.programs.programs) {
-        let output = setup::target_directory(root)?.join("release").canonicalize();
-        ensure!(
-            output.ok().as_deref() != other.parent(),
-            "--against: this build would overwrite {}; copy both programs to another folder first",
-            other.display()
-        );
-    }
+    let find_other = |folder| checked_other_quipu(root, folder, options.programs.programs.is_none());
+    let other = options.against.as_deref().map(find_other).transpose()?;
     let machine = host::describe(root);
     let save = |turns: &[Turn]| {
         let Some(file) = &options.save else { return Ok(()) };
@@ -420,7 +423,7 @@ fn measure(root: &Path, options: &RatiosOptions) -> anyhow::Result<Vec<Turn>> {
 }
 
 /// The `quipu` in the folder of `--against`, which starts the `quipu-node` next to it.
-fn other_quipu(folder: &Path) -> anyhow::Result<PathBuf> {
+fn checked_other_quipu(root: &Path, folder: &Path, builds_ours: bool) -> anyhow::Result<PathBuf> {
     for program in ["quipu", "quipu-node"] {
         ensure!(
             folder.join(program).is_file(),
@@ -432,7 +435,16 @@ fn other_quipu(folder: &Path) -> anyhow::Result<PathBuf> {
         std::env::var_os("QUIPU_NODE_BIN").is_none(),
         "QUIPU_NODE_BIN would make both builds start the same nodes; unset it"
     );
-    Ok(folder.canonicalize()?.join("quipu"))
+    let other = folder.canonicalize()?.join("quipu");
+    if builds_ours {
+        let output = setup::target_directory(root)?.join("release").canonicalize();
+        ensure!(
+            output.ok().as_deref() != other.parent(),
+            "--against: this build would overwrite {}; copy both programs to another folder first",
+            other.display()
+        );
+    }
+    Ok(other)
 }
 
 #[cfg(test)]
@@ -527,7 +539,7 @@ echo '{}'
 
     #[test]
     fn etcd_has_as_many_clients_as_quipu() {
-        for workload in [Workload::Headline, Workload::Lone] {
+        for workload in [Workload::Headline, Workload::Reads, Workload::Lone] {
             let clients = format!("--clients {} ", workload.etcd_clients().unwrap());
             assert!(workload.arguments().contains(&clients), "{workload:?}");
         }

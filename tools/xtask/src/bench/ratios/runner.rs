@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use super::{BATCH_PUTS, System, Workload};
+use super::{BATCH_PUTS, READ_KEYS, System, Workload};
 use crate::bench::etcd::Etcd;
 use crate::bench::network::Network;
 use crate::bench::nodes::{Nodes, Usage};
@@ -47,7 +47,10 @@ impl TurnRunner<'_> {
     /// repeated with twice as many.
     pub(super) fn run(&self, workload: Workload, system: System, seconds: u32, max_rate: f64) -> anyhow::Result<Value> {
         if let (System::Etcd, Some(etcd), Some(clients)) = (system, self.etcd, workload.etcd_clients()) {
-            return CleanupGuard::scope("turn", self.ours, |folder| etcd.measure(folder, clients, seconds));
+            let read_keys = (workload == Workload::Reads).then_some(READ_KEYS);
+            return CleanupGuard::scope("turn", self.ours, |folder| {
+                etcd.measure(folder, clients, seconds, read_keys)
+            });
         }
         if let Some(measure) = workload.measurement() {
             return CleanupGuard::scope("turn", self.ours, |folder| {
@@ -111,6 +114,8 @@ impl TurnRunner<'_> {
         if matches!(workload, Workload::Rules | Workload::NoRules | Workload::RulesElsewhere) {
             rules::check(network, &report, workload == Workload::Rules)?;
         }
+        let unread = field(&report, "/reads/unread_by_reason");
+        ensure!(matches!(unread.as_str(), "-" | "{}"), "reads failed: {unread}");
         let restarts = matches!(workload, Workload::Headline | Workload::Filled);
         let restart = restarts.then(|| restart::measure(network)).transpose()?;
         let stopped = Nodes::of(network)?.stop()?;

@@ -14,7 +14,11 @@ const MEDIAN_LATENCY: &str = "p50, us";
 /// The name, the value and the decimal places of each figure in a report: first those of `quipu bench` that it has,
 /// and then those in its object `figures`, which are particular to the workload.
 fn figures(workload: Workload, report: &Value) -> Vec<(String, f64, usize)> {
+    // The rest of a report of reads is about transactions, of which there are none.
+    let reads = report.get("reads").filter(|_| workload == Workload::Reads);
+    let report = reads.unwrap_or(report);
     let (unit, rate, cpu) = match workload {
+        Workload::Reads => ("read", "/rate", ""),
         Workload::Payments | Workload::PaymentsUpgraded => ("payment", "/rate", "cpu_us_per_transaction"),
         _ => ("put", "/puts_per_s", "cpu_us_per_put"),
     };
