@@ -13,7 +13,7 @@ use quipu_crypto::id::Height;
 use quipu_crypto::key::PublicKey;
 use quipu_ledger::asset::FoundInstruction;
 use quipu_ledger::operation::{Namespace, Operation};
-use tokio::sync::broadcast;
+use tokio::sync::{Notify, broadcast};
 
 use super::Api;
 use super::block_cache::CachedBlock;
@@ -28,7 +28,11 @@ const BATCH_DELAY: Duration = Duration::from_millis(10);
 const READ_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The registry of event subscribers.
-pub(super) struct Subscriptions(Mutex<SubscriberGroups>);
+pub(super) struct Subscriptions {
+    groups: Mutex<SubscriberGroups>,
+    /// Wakes [`Self::run`], which sleeps while there are no subscribers.
+    subscribed: Notify,
+}
 
 struct SubscriberGroups {
     /// The height of the next block to announce.
@@ -60,15 +64,21 @@ impl EventFilter {
 impl Subscriptions {
     /// Creates a registry that announces the blocks above `executed`.
     pub(super) fn new(executed: Height) -> Self {
-        Self(Mutex::new(SubscriberGroups {
-            next: executed.next(),
-            by_sender: HashMap::new(),
-        }))
+        Self {
+            subscribed: Notify::new(),
+            groups: Mutex::new(SubscriberGroups {
+                next: executed.next(),
+                by_sender: HashMap::new(),
+            }),
+        }
     }
 
     /// Subscribes to the blocks that match `filter`. Also returns the height from which they will be announced.
-    pub(super) fn subscribe(self: &Arc<Self>, filter: &EventFilter) -> (Subscription, Height) {
-        let mut groups = self.0.lock();
+    pub(super) fn subscribe(self: &Arc<Self>, filter: &EventFilter, executed: Height) -> (Subscription, Height) {
+        let mut groups = self.groups.lock();
+        if groups.by_sender.is_empty() {
+            groups.next = groups.next.max(executed.next());
+        }
         let of_sender = groups.by_sender.entry(filter.member).or_default();
         let group = of_sender
             .entry(filter.namespace_key().to_owned())
@@ -83,12 +93,13 @@ impl Subscriptions {
             filter: filter.clone(),
             heights: group.heights.subscribe(),
         };
+        self.subscribed.notify_one();
         (subscription, groups.next)
     }
 
     /// The height of the next block to announce.
     pub(super) fn next_height(&self) -> Height {
-        self.0.lock().next
+        self.groups.lock().next
     }
 
     /// Announces executed blocks to the groups until the node stops.
@@ -98,7 +109,7 @@ impl Subscriptions {
             let last = *executed.borrow_and_update();
             while let Some(height) = api.subscriptions.next_to_announce(last) {
                 match api.blocks.block(height) {
-                    Ok(Some(cached)) => api.subscriptions.0.lock().announce_block(&cached),
+                    Ok(Some(cached)) => api.subscriptions.groups.lock().announce_block(&cached),
                     // Retry until the block has been repaired or the node stops.
                     Ok(None) | Err(_) => tokio::time::sleep(READ_RETRY_DELAY).await,
                 }
@@ -107,13 +118,17 @@ impl Subscriptions {
             if executed.changed().await.is_err() {
                 return;
             }
-            tokio::time::sleep(BATCH_DELAY).await;
+            if api.subscriptions.groups.lock().by_sender.is_empty() {
+                api.subscriptions.subscribed.notified().await;
+            } else {
+                tokio::time::sleep(BATCH_DELAY).await;
+            }
         }
     }
 
     /// The next height to announce, up to `last`. Without subscribers, it skips to the end and returns `None`.
     fn next_to_announce(&self, last: Height) -> Option<Height> {
-        let mut groups = self.0.lock();
+        let mut groups = self.groups.lock();
         if groups.by_sender.is_empty() {
             groups.next = last.next();
         }
@@ -122,7 +137,7 @@ impl Subscriptions {
 
     /// Ends all current subscriptions, and with them their streams.
     pub(super) fn close(&self) {
-        self.0.lock().by_sender.clear();
+        self.groups.lock().by_sender.clear();
     }
 }
 
@@ -197,13 +212,13 @@ impl Subscription {
 
     /// The height up to which the subscriber has received every announcement, or `None` if one is still queued.
     pub(super) fn received_through(&self) -> Option<Height> {
-        let groups = self.subscriptions.0.lock();
+        let groups = self.subscriptions.groups.lock();
         self.heights.is_empty().then(|| groups.next.previous()).flatten()
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.subscriptions.0.lock().unsubscribe(&self.filter);
+        self.subscriptions.groups.lock().unsubscribe(&self.filter);
     }
 }

@@ -97,7 +97,8 @@ pub(in crate::api::http) async fn follow(
     params.reject_unknown()?;
     let last = headers.get("last-event-id").filter(|last| !last.is_empty());
     let last = last.map(|last| EventCursor::after(last.as_bytes())).transpose()?;
-    let (subscription, announced_from) = api.subscriptions.subscribe(&filter);
+    let executed = *api.service.status.watch_executed().borrow();
+    let (subscription, announced_from) = api.subscriptions.subscribe(&filter, executed);
     let cursor = last.or(from).unwrap_or_else(|| announced_from.into());
     if cursor.height < announced_from {
         // Fail now if the block is missing, while the response can still have an error status.
