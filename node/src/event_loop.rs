@@ -8,6 +8,7 @@ mod ack_bypass;
 pub mod durability_barrier;
 pub(crate) mod misbehaviour;
 pub mod peer_inbound;
+pub(crate) mod port;
 mod status;
 pub(crate) mod validation_queues;
 
@@ -16,10 +17,10 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Sender;
 use quipu_client::protocol::{Rejection, ResponseBody, Unavailable};
 use quipu_consensus::engine::{EngineKind, Role};
-use quipu_consensus::input::{PersistSeq, SessionId};
+use quipu_consensus::input::{PersistSeq, SessionId, Tick};
 use quipu_consensus::output::{LogOperation, StreamClass};
 use quipu_crypto::id::{Slot, Term, TransactionId};
 use quipu_ledger::codec;
@@ -30,8 +31,9 @@ use tokio::sync::oneshot;
 use crate::clock::{self, MonotonicClock, SystemEntropy};
 use crate::event_loop::durability_barrier::DurabilityBarrier;
 use crate::event_loop::misbehaviour::LogThrottle;
+use crate::event_loop::port::{LIGHT_LOAD, LoopPort};
 use crate::evidence::equivocation::EvidenceCandidate;
-use crate::inbox::{EventBatch, ExitReason, Inbox, LoopEvent, PeerInput, QueuedPeerInput};
+use crate::inbox::{EventBatch, ExitReason, Inbox, LoopEvent, PeerInput};
 use crate::limits::{ADMIT_AGAIN_MS, SUBMIT_WAIT, TICK_MS};
 use crate::membership::{MembershipAt, MembershipEffect, MembershipPublisher};
 use crate::mempool::admission;
@@ -86,13 +88,14 @@ struct OutboundFrame {
     frame: Bytes,
 }
 
-/// The event loop, which drives the replica on its own thread.
+/// The event loop, which drives the replica.
 pub struct EventLoop {
     replica: Replica,
     handles: Handles,
     /// Set on a BFT chain.
     locks: Option<PendingLocks>,
     clock: MonotonicClock,
+    last_tick: Tick,
     barrier: DurabilityBarrier<OutboundFrame>,
     timestamps: InFlightTimestamps,
     /// When the current iteration began.
@@ -135,6 +138,7 @@ impl EventLoop {
             replica,
             locks: None,
             clock: ticks,
+            last_tick: ticks.now(),
             barrier: DurabilityBarrier::default(),
             timestamps: InFlightTimestamps::new(Arc::clone(&handles.stages)),
             iteration_start: Instant::now(),
@@ -162,72 +166,75 @@ impl EventLoop {
     /// # Errors
     /// Returns the reason if the node halted because of a failure.
     pub fn run(self, inbox: &Inbox) -> Result<ExitReason, String> {
-        self.run_with(inbox, &crossbeam_channel::never())
+        let (port, queue) = LoopPort::new();
+        port.run(Box::new(self), inbox, &queue)
     }
 
-    /// Like [`Self::run`], and also takes the inputs from the validation thread.
-    pub(crate) fn run_with(mut self, inbox: &Inbox, peers: &Receiver<QueuedPeerInput>) -> Result<ExitReason, String> {
+    fn check_locks(&self) -> Result<(), String> {
         if self.replica.engine_kind() == EngineKind::Bft && self.locks.is_none() {
             return Err("this event loop cannot store the BFT engine's locks; use `start::run`".to_owned());
         }
-        let mut last_tick = self.clock.now();
-        loop {
-            let batch = inbox.wait(
-                peers,
-                self.clock.until(last_tick, TICK_MS),
-                self.can_accept_transactions(),
-            );
-            let EventBatch {
-                events,
-                from_peers,
-                admitted,
-            } = batch.ok_or("all threads that send events to the event loop have exited")?;
-            self.iteration_start = Instant::now();
-            let mut actions = Vec::new();
-            let mut input_count = u64::try_from(events.len().saturating_add(from_peers.len())).unwrap_or(u64::MAX);
-            events.into_iter().for_each(|event| self.on_event(event, &mut actions));
-            for (input, _permit) in from_peers {
-                self.on_peer_input(input, &mut actions);
-            }
-            if let Some(admitted) = admitted {
-                self.last_batch_at = self.iteration_start;
-                input_count = input_count.saturating_add(self.submit(admitted, &mut actions));
-            }
-            let now = self.clock.now();
-            if now.0.saturating_sub(last_tick.0) >= TICK_MS {
-                last_tick = now;
-                self.sample_links();
-                for (from, session, frame) in self.handles.peers.take_extended_frames() {
-                    self.replica.on_extended_frame(from, session, frame, &mut actions);
-                }
-                self.step_replica(Event::Tick, &mut actions);
-                self.handles.roll.tick();
-                if std::mem::take(&mut self.must_restart) {
-                    self.begin_shutdown(ExitReason::BeginsAgain, &mut actions);
-                }
-                self.time_out_submissions();
-                self.publish_status();
-            }
-            let mut entropy = SystemEntropy;
-            let mut context = StepContext {
-                now,
-                wall: clock::wall(),
-                entropy: &mut entropy,
-            };
-            self.replica.advance(&mut context, &mut actions);
-            // A block with an upgrade must not be sent before the older peers are disconnected.
-            self.handles.peers.require_level(self.replica.required_level());
-            actions.drain(..).for_each(|action| self.perform(action));
-            self.replica.sign(&mut actions);
-            actions.into_iter().for_each(|action| self.perform(action));
-            self.handles
-                .stages
-                .replica
-                .record_batch(self.iteration_start, input_count);
-            if let Some(reason) = self.poll_exit(now.0) {
-                return reason;
-            }
+        Ok(())
+    }
+
+    fn until_tick(&self) -> Duration {
+        self.clock.until(self.last_tick, TICK_MS)
+    }
+
+    /// Whether an iteration is short enough to run on another stage's thread. A shutdown stays on the loop's own.
+    fn is_lightly_loaded(&self) -> bool {
+        self.replica.waiting() <= LIGHT_LOAD && self.shutdown.is_none()
+    }
+
+    /// Feeds `batch` to the replica, with a tick if it `may_tick` and one is due, and carries out the actions.
+    fn iterate(&mut self, batch: EventBatch, may_tick: bool) {
+        let EventBatch {
+            events,
+            inputs,
+            admitted,
+        } = batch;
+        self.iteration_start = Instant::now();
+        let mut actions = Vec::new();
+        let mut input_count = u64::try_from(events.len().saturating_add(inputs.len())).unwrap_or(u64::MAX);
+        events.into_iter().for_each(|event| self.on_event(event, &mut actions));
+        for (input, _permit) in inputs {
+            self.on_peer_input(input, &mut actions);
         }
+        if let Some(admitted) = admitted {
+            self.last_batch_at = self.iteration_start;
+            input_count = input_count.saturating_add(self.submit(admitted, &mut actions));
+        }
+        let now = self.clock.now();
+        if may_tick && now.since(self.last_tick) >= TICK_MS {
+            self.last_tick = now;
+            self.sample_links();
+            for (from, session, frame) in self.handles.peers.take_extended_frames() {
+                self.replica.on_extended_frame(from, session, frame, &mut actions);
+            }
+            self.step_replica(Event::Tick, &mut actions);
+            self.handles.roll.tick();
+            if std::mem::take(&mut self.must_restart) {
+                self.begin_shutdown(ExitReason::BeginsAgain, &mut actions);
+            }
+            self.time_out_submissions();
+            self.publish_status();
+        }
+        let mut entropy = SystemEntropy;
+        let mut context = StepContext {
+            now,
+            wall: clock::wall(),
+            entropy: &mut entropy,
+        };
+        self.replica.advance(&mut context, &mut actions);
+        // A block with an upgrade must not be sent before the older peers are disconnected.
+        self.handles.peers.require_level(self.replica.required_level());
+        actions.drain(..).for_each(|action| self.perform(action));
+        self.replica.sign(&mut actions);
+        actions.into_iter().for_each(|action| self.perform(action));
+        self.handles
+            .stages
+            .replica
+            .record_batch(self.iteration_start, input_count);
     }
 
     /// Tells the replica which peers have not responded only because their link is slow.
@@ -512,12 +519,12 @@ impl EventLoop {
 
     /// Returns the exit result if the loop should exit now. A failure exits at once. A graceful shutdown waits until
     /// leadership is transferred or the transfer times out.
-    fn poll_exit(&mut self, now: u64) -> Option<Result<ExitReason, String>> {
+    fn poll_exit(&mut self) -> Option<Result<ExitReason, String>> {
         let can_transfer = self.replica.can_transfer_leadership();
         let due = self
             .shutdown
             .as_ref()
-            .is_some_and(|stop| stop.reason.is_err() || !can_transfer || now >= stop.until);
+            .is_some_and(|stop| stop.reason.is_err() || !can_transfer || self.clock.now().0 >= stop.until);
         due.then(|| self.shutdown.take().map_or(Ok(ExitReason::Stopped), |stop| stop.reason))
     }
 }

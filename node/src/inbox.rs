@@ -63,7 +63,7 @@ pub(crate) enum PeerInput {
 }
 
 /// A [`PeerInput`] with the part of its peer's quota that it holds until the event loop has handled it.
-pub(crate) type QueuedPeerInput = (PeerInput, Option<OwnedSemaphorePermit>);
+pub(crate) type QueuedInput = (PeerInput, Option<OwnedSemaphorePermit>);
 
 impl From<Event> for PeerInput {
     fn from(event: Event) -> Self {
@@ -85,8 +85,8 @@ pub struct Inbox {
 pub(crate) struct EventBatch {
     /// The events in arrival order, at most [`MAX_EVENTS_PER_ITERATION`].
     pub(crate) events: Vec<LoopEvent>,
-    /// The inputs from peers in arrival order, with the same limit.
-    pub(crate) from_peers: Vec<QueuedPeerInput>,
+    /// The inputs from peers, the log writer and the executor in arrival order, with the same limit.
+    pub(crate) inputs: Vec<QueuedInput>,
     pub(crate) admitted: Option<AdmittedBatch>,
 }
 
@@ -95,7 +95,7 @@ impl Inbox {
     /// taken only if `with_transactions` is set. Returns `None` if every event sender is dropped.
     pub(crate) fn wait(
         &self,
-        peers: &Receiver<QueuedPeerInput>,
+        peers: &Receiver<QueuedInput>,
         timeout: Duration,
         with_transactions: bool,
     ) -> Option<EventBatch> {
@@ -109,14 +109,14 @@ impl Inbox {
         match select.select_timeout(timeout) {
             Ok(first) if first.index() == events_index => batch.events.push(first.recv(&self.events).ok()?),
             // If the validation or the admission thread has exited, a separate event reports that.
-            Ok(first) if first.index() == peers_index => batch.from_peers.extend(first.recv(peers)),
+            Ok(first) if first.index() == peers_index => batch.inputs.extend(first.recv(peers)),
             Ok(first) => batch.admitted = first.recv(&self.admitted).ok(),
             Err(_timeout) => {}
         }
         let remaining = MAX_EVENTS_PER_ITERATION.saturating_sub(batch.events.len());
         batch.events.extend(self.events.try_iter().take(remaining));
-        let remaining = MAX_EVENTS_PER_ITERATION.saturating_sub(batch.from_peers.len());
-        batch.from_peers.extend(peers.try_iter().take(remaining));
+        let remaining = MAX_EVENTS_PER_ITERATION.saturating_sub(batch.inputs.len());
+        batch.inputs.extend(peers.try_iter().take(remaining));
         if with_transactions && batch.admitted.is_none() {
             batch.admitted = self.admitted.try_recv().ok();
         }
@@ -161,8 +161,8 @@ mod tests {
             let mail = inbox.wait(&peers, Duration::ZERO, with_transactions).unwrap();
             assert_eq!(mail.admitted.is_some(), with_transactions, "turn {turn}");
             assert_eq!(mail.events.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
-            assert_eq!(mail.from_peers.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
-            for ((event, (input, _)), expected) in mail.events.into_iter().zip(mail.from_peers).zip(&mut expected) {
+            assert_eq!(mail.inputs.len(), MAX_EVENTS_PER_ITERATION, "turn {turn}");
+            for ((event, (input, _)), expected) in mail.events.into_iter().zip(mail.inputs).zip(&mut expected) {
                 assert!(matches!(input, PeerInput::Event(LoopEvent::Broken(reason)) if reason == expected));
                 assert!(matches!(event, LoopEvent::Broken(reason) if reason == expected));
             }

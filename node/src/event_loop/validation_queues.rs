@@ -6,19 +6,19 @@
 use std::sync::mpsc;
 use std::time::Instant;
 
-use crossbeam_channel::{Receiver, Sender};
 use quipu_consensus::engine::EngineKind;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::ack_bypass::AckBypass;
-use crate::inbox::{PeerInput, QueuedPeerInput};
+use super::port::LoopPort;
+use crate::inbox::PeerInput;
 use crate::network::{InboundEvent, InboundSender};
 use crate::queue::time_shared::TimeSharedQueue;
 
 /// The validation thread's ends of its queues.
 pub(crate) struct ValidationQueues {
     inbound: mpsc::Receiver<(InboundEvent, OwnedSemaphorePermit)>,
-    validated: Sender<QueuedPeerInput>,
+    validated: LoopPort,
     bypass: Option<AckBypass>,
 }
 
@@ -32,7 +32,7 @@ impl ValidationQueues {
                 let (peer, started, mut permit) = (event.peer(), Instant::now(), Some(permit));
                 let mut inputs = validate(event).into_iter();
                 waiting.charge(peer, started.elapsed());
-                if !inputs.all(|input| self.validated.send((input, permit.take())).is_ok()) {
+                if !inputs.all(|input| self.validated.send((input, permit.take()))) {
                     return;
                 }
                 self.bypass.iter().for_each(AckBypass::finish_one);
@@ -44,11 +44,10 @@ impl ValidationQueues {
     }
 }
 
-/// Creates the queues from the network through validation to the event loop, and returns their ends in that order.
-pub(crate) fn validation_queues(engine: EngineKind) -> (InboundSender, ValidationQueues, Receiver<QueuedPeerInput>) {
-    // The peers' quotas bound both channels.
+/// Creates the queues from the network through validation to `validated`, and returns their ends in that order.
+pub(crate) fn validation_queues(engine: EngineKind, validated: LoopPort) -> (InboundSender, ValidationQueues) {
+    // The peers' quotas bound this channel.
     let (peer_events, inbound) = mpsc::channel();
-    let (validated, from_peers) = crossbeam_channel::unbounded();
     let has_unsigned_acks = matches!(engine, EngineKind::Raft | EngineKind::Paxos);
     let bypass = has_unsigned_acks.then(AckBypass::default);
     let queues = ValidationQueues {
@@ -57,10 +56,10 @@ pub(crate) fn validation_queues(engine: EngineKind) -> (InboundSender, Validatio
         bypass: bypass.clone(),
     };
     let deliver = move |event, permit| match bypass.as_ref().and_then(|bypass| bypass.offer(&event)) {
-        Some(ack) => validated.send((ack.into(), Some(permit))).is_ok(),
+        Some(ack) => validated.send((ack.into(), Some(permit))),
         None => peer_events.send((event, permit)).is_ok(),
     };
-    (InboundSender::with_quotas(deliver), queues, from_peers)
+    (InboundSender::with_quotas(deliver), queues)
 }
 
 #[cfg(test)]
@@ -103,7 +102,8 @@ mod tests {
 
     #[test]
     fn a_flooding_peer_fills_only_its_own_quota_and_is_overtaken() {
-        let (sender, queues, delivered) = validation_queues(EngineKind::Raft);
+        let (port, delivered) = LoopPort::new();
+        let (sender, queues) = validation_queues(EngineKind::Raft, port);
         let flood = || {
             (0..1_000)
                 .take_while(|number| offer(&sender, 1, read(*number), 10))
@@ -135,7 +135,8 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_takes_the_bypass_only_if_it_overtakes_nothing() {
-        let (sender, queues, delivered) = validation_queues(EngineKind::Raft);
+        let (port, delivered) = LoopPort::new();
+        let (sender, queues) = validation_queues(EngineKind::Raft, port);
         let bypassed = || {
             offer(&sender, 2, PeerFrame::Engine(Message::Accepted(ack())), 10);
             delivered.try_recv().map(|(input, _)| input)

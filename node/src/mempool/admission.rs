@@ -62,6 +62,11 @@ impl Admitter {
 
     /// Waits for one batch and processes it. Returns `false` if the ingress queue is closed or the event loop is gone.
     pub fn serve(&self, ingress: &IngressReceiver) -> bool {
+        self.serve_with(ingress, |batch| self.admitted.send(batch).is_ok())
+    }
+
+    /// Like [`Self::serve`], but gives the valid transactions to `deliver`.
+    pub(crate) fn serve_with(&self, ingress: &IngressReceiver, deliver: impl Fn(AdmittedBatch) -> bool) -> bool {
         let Some(batch) = ingress.next_batch() else {
             return false;
         };
@@ -75,7 +80,7 @@ impl Admitter {
         self.stages.admission.record_batch(started, count);
         // Waiting time from here on is recorded as queueing for the replica stage.
         let since = Instant::now();
-        transactions.is_empty() || self.admitted.send(AdmittedBatch { transactions, since }).is_ok()
+        transactions.is_empty() || deliver(AdmittedBatch { transactions, since })
     }
 
     /// Checks a batch, responds to the transactions that fail, and returns the rest.

@@ -27,10 +27,11 @@ use crate::clock::MonotonicClock;
 use crate::config::{NEXT_KEY_FILE, SCRUB_DIR};
 use crate::event_loop::misbehaviour::LogThrottle;
 use crate::event_loop::peer_inbound::ValidationThread;
+use crate::event_loop::port::LoopPort;
 use crate::event_loop::validation_queues::{ValidationQueues, validation_queues};
 use crate::event_loop::{EventLoop, Handles};
 use crate::evidence::EvidenceFiles;
-use crate::inbox::{ExitReason, Inbox, LoopEvent, QueuedPeerInput};
+use crate::inbox::{ExitReason, Inbox, LoopEvent, QueuedInput};
 use crate::limits::{ADMITTED_QUEUE, CACHED_BLOCKS, EVENT_QUEUE, EVIDENCE_QUEUE};
 use crate::membership::{CurrentMembership, LocalNodeKeys, MembershipAt, MembershipPublisher};
 use crate::mempool::admission::{AdmittedBatch, Admitter};
@@ -93,7 +94,9 @@ impl Components {
         };
         let evidence = EvidenceFiles::open(store.clone());
         let status = initial_status::starting(prepared, node, &store, &evidence, &startup, &watermark);
+        let (port, inputs) = LoopPort::new();
         let shared = SharedHandles {
+            port: port.clone(),
             members: publisher.members(),
             status: Arc::new(status),
             signature_cache: Arc::new(SignatureCache::with(SignaturePool::for_this_machine())),
@@ -105,7 +108,7 @@ impl Components {
         let governance = committed_governance(&shared, &startup.base);
         let (ingress, ingress_gauge) = shared.spawn_admission(admitted, &events);
         let engine = startup.beginning.engine.kind();
-        let (peer_events, validation, from_peers) = validation_queues(engine);
+        let (peer_events, validation) = validation_queues(engine, port.clone());
         let listener = ListenerIdentity {
             slot: node.slot,
             key: keys.in_use(),
@@ -145,7 +148,7 @@ impl Components {
         let loop_exit = spawn_loop(
             EventLoop::new(replica.with_governance(governance), clock, loop_handles).with_locks(locks),
             inbox,
-            from_peers,
+            (port, inputs),
         );
         Ok(Self {
             network,
@@ -239,11 +242,11 @@ pub(super) fn fenced_peers(store: &Store) -> Peers {
 fn spawn_loop(
     event_loop: EventLoop,
     inbox: Inbox,
-    from_peers: Receiver<QueuedPeerInput>,
+    (port, inputs): (LoopPort, Receiver<QueuedInput>),
 ) -> oneshot::Receiver<Result<ExitReason, String>> {
     let (sender, receiver) = oneshot::channel();
     spawn("replica", move || {
-        drop(sender.send(event_loop.run_with(&inbox, &from_peers)));
+        drop(sender.send(port.run(Box::new(event_loop), &inbox, &inputs)));
     });
     receiver
 }
@@ -302,6 +305,7 @@ fn serve_http(
 
 /// The handles that several components share.
 struct SharedHandles {
+    port: LoopPort,
     /// A handle that never waits for the archive.
     store: Store,
     archive: Option<(NodeArchive, Arc<CachingReader>)>,
@@ -341,7 +345,10 @@ impl SharedHandles {
             admitted,
             stages: Arc::clone(&self.stages),
         };
-        spawn_essential("admit", events, move || admitter.run(&queue));
+        let port = self.port.clone();
+        spawn_essential("admit", events, move || {
+            while admitter.serve_with(&queue, |batch| port.send_admitted(batch, &admitter.admitted)) {}
+        });
         let gauge = ingress.load();
         (ingress, gauge)
     }
@@ -477,6 +484,7 @@ impl SharedHandles {
     ) -> Handles {
         let Self {
             store,
+            port,
             archive: _,
             members: _,
             status,
@@ -498,19 +506,20 @@ impl SharedHandles {
             damages: corruption.clone(),
             stages: Arc::clone(&stages),
         };
-        let writer_events = events.clone();
+        let failures = events.clone();
+        let report = move |event| port.send_event(event, &failures);
+        let report_write = report.clone();
         spawn_essential("log-writer", events, move || {
-            writer.run_with(&log_queue, locks.as_ref(), &writer_events);
+            writer.run_with(&log_queue, locks.as_ref(), report_write);
         });
-        let (executor_corruption, executor_events, executor_status) =
-            (corruption.clone(), events.clone(), Arc::clone(&status));
+        let (executor_corruption, executor_status) = (corruption.clone(), Arc::clone(&status));
         let executor_stages = Arc::clone(&stages);
         spawn_essential("executor", events, move || {
-            executor::run(
+            executor::run_with(
                 executor,
                 &executor_corruption,
                 &execution_queue,
-                &executor_events,
+                report,
                 &executor_status,
                 &executor_stages,
             );

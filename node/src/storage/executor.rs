@@ -36,10 +36,29 @@ pub struct ExecuteRequest {
 
 /// Runs the executor thread until the queue is closed or execution fails.
 pub fn run(
-    mut executor: Executor,
+    executor: Executor,
     corruption: &CorruptionReporter,
     queue: &Receiver<ExecuteRequest>,
     events: &Sender<LoopEvent>,
+    status: &SharedStatus,
+    stages: &PipelineLatencies,
+) {
+    run_with(
+        executor,
+        corruption,
+        queue,
+        |event| events.send(event).is_ok(),
+        status,
+        stages,
+    );
+}
+
+/// Like [`run`]. `report` returns `false` if the event loop is gone.
+pub(crate) fn run_with(
+    mut executor: Executor,
+    corruption: &CorruptionReporter,
+    queue: &Receiver<ExecuteRequest>,
+    report: impl Fn(LoopEvent) -> bool,
     status: &SharedStatus,
     stages: &PipelineLatencies,
 ) {
@@ -62,7 +81,7 @@ pub fn run(
             Err(reason) => LoopEvent::Broken(reason),
         };
         let has_failed = matches!(event, LoopEvent::Broken(_));
-        if events.send(event).is_err() || has_failed {
+        if !report(event) || has_failed {
             return;
         }
     }

@@ -145,15 +145,15 @@ impl GroupCommit {
 impl LogWriter {
     /// Runs the thread until the queue is closed or a write fails.
     pub fn run(self, queue: &Receiver<LogTask>, events: &Sender<LoopEvent>) {
-        self.run_with(queue, None, events);
+        self.run_with(queue, None, |event| events.send(event).is_ok());
     }
 
-    /// Like [`Self::run`]. A node of a BFT chain passes its `locks`.
+    /// Like [`Self::run`]. A node of a BFT chain passes its `locks`. `report` returns `false` if the event loop is gone.
     pub(crate) fn run_with(
         mut self,
         queue: &Receiver<LogTask>,
         locks: Option<&PendingLocks>,
-        events: &Sender<LoopEvent>,
+        report: impl Fn(LoopEvent) -> bool,
     ) {
         let mut watermark_sync = WatermarkSync {
             is_per_term: locks.is_some(),
@@ -185,7 +185,7 @@ impl LogWriter {
                     Ok(()) => Event::Persisted { seq },
                     Err(_) => Event::PersistFailed { seq },
                 };
-                if events.send(LoopEvent::Replica(event)).is_err() {
+                if !report(LoopEvent::Replica(event)) {
                     return;
                 }
             }
@@ -339,7 +339,7 @@ mod tests {
         for (seqs, stored) in [(1..=1, None), (2..=4, Some(3)), (5..=5, Some(5)), (6..=6, Some(5))] {
             let ((tasks, queue), (events, _heard)) = (std::sync::mpsc::channel(), crossbeam_channel::unbounded());
             seqs.for_each(move |seq| tasks.send(LogTask::Write(write(seq, Vec::new(), true))).unwrap());
-            writer(store, dir.path(), &events).run_with(&queue, Some(&locks), &events);
+            writer(store, dir.path(), &events).run_with(&queue, Some(&locks), |_| true);
             assert_eq!(store.lock().unwrap(), stored.map(|seq| vec![seq]));
         }
     }
