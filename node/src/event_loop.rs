@@ -4,7 +4,7 @@
 //! Invariant: a message held by the durability barrier is sent as soon as its write is reported durable, before the
 //! replica sees that event.
 
-mod ack_bypass;
+mod bypass;
 pub mod durability_barrier;
 pub(crate) mod misbehaviour;
 pub mod peer_inbound;

@@ -50,8 +50,8 @@ pub enum LoopEvent {
     Stop(ExitReason),
 }
 
-/// A message from the validation thread to the event loop. These have a channel of their own, which keeps all frames in
-/// order, because applications match on the variants of [`LoopEvent`].
+/// A message from a peer, the log writer or the executor to the event loop. These have a channel of their own, which keeps
+/// all frames in order, because applications match on the variants of [`LoopEvent`].
 #[derive(Debug)]
 pub(crate) enum PeerInput {
     Event(LoopEvent),
@@ -73,8 +73,7 @@ impl From<Event> for PeerInput {
 
 /// The receiving ends of the event loop's channels.
 pub struct Inbox {
-    /// Events from storage, the executor and client reads. They are processed first, because leadership depends on
-    /// them.
+    /// Events such as client reads, loaded blocks and failures. They are processed first.
     pub events: Receiver<LoopEvent>,
     /// Batches from admission. At most one is taken per iteration, and only while the replica accepts transactions.
     pub admitted: Receiver<AdmittedBatch>,

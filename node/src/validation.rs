@@ -1,5 +1,5 @@
 //! Validation of peer messages before they reach the replica: block validity rules, proposer and transaction
-//! signatures, and votes. It runs on one thread, so each peer's messages stay in order.
+//! signatures, and votes. It handles one message at a time, and each peer's in order.
 //!
 //! Invariant: a validated append or Paxos suffix contains only blocks that passed `ChainTip::check` against their
 //! parents and whose transaction signatures were verified. A granted vote contains only verified signatures. The
@@ -189,6 +189,10 @@ impl MessageValidator {
     /// Returns the possible misbehaviour that messages have revealed since the last call.
     pub fn take_evidence_candidates(&mut self) -> Vec<EvidenceCandidate> {
         self.equivocations.take()
+    }
+
+    pub(crate) const fn has_evidence_candidates(&self) -> bool {
+        self.equivocations.has_candidates()
     }
 
     /// Checks a header from a peer, valid or not, for forks and equivocation.

@@ -105,7 +105,7 @@ fn with_latency_recorded(
 }
 
 /// Records the queueing and validation times of `blocks`, weighted by their number of transactions.
-fn record_latency(stages: &PipelineLatencies, since: Instant, started: Instant, blocks: &[ChainBlock]) {
+pub(super) fn record_latency(stages: &PipelineLatencies, since: Instant, started: Instant, blocks: &[ChainBlock]) {
     let transactions: usize = blocks.iter().map(|block| block.block().transactions().len()).sum();
     let count = u64::try_from(transactions).unwrap_or(u64::MAX);
     let waited = started.saturating_duration_since(since);
@@ -121,11 +121,25 @@ pub(super) fn proposed_blocks(frame: &PeerFrameV3<ChainBlock>) -> &[ChainBlock] 
     }
 }
 
-/// The state and the channels of the validation thread.
-pub(crate) struct ValidationThread<'a> {
+/// The validator, with the updates about the local chain that it has yet to see.
+pub(crate) struct FrameValidator {
     pub(crate) validator: MessageValidator,
+    pub(crate) tip_updates: DropOldestQueue<TipUpdate>,
+}
+
+impl FrameValidator {
+    /// Applies the updates.
+    pub(crate) fn current(&mut self) -> &mut MessageValidator {
+        for update in self.tip_updates.take() {
+            self.validator.on_tip_update(update);
+        }
+        &mut self.validator
+    }
+}
+
+/// The channels of the validation thread.
+pub(crate) struct ValidationThread<'a> {
     pub(crate) stored: &'a CorruptionReporter,
-    pub(crate) tip_updates: &'a DropOldestQueue<TipUpdate>,
     pub(crate) ingress: &'a IngressSender,
     pub(crate) stages: &'a PipelineLatencies,
     pub(crate) misbehaviour_log: LogThrottle,
@@ -133,26 +147,27 @@ pub(crate) struct ValidationThread<'a> {
 
 impl ValidationThread<'_> {
     /// Validates one event, and returns the inputs for the event loop that come of it.
-    pub(crate) fn validate(&mut self, event: InboundEvent) -> impl Iterator<Item = PeerInput> + use<> {
-        for update in self.tip_updates.take() {
-            self.validator.on_tip_update(update);
-        }
+    pub(crate) fn validate(
+        &mut self,
+        validator: &mut MessageValidator,
+        event: InboundEvent,
+    ) -> impl Iterator<Item = PeerInput> + use<> {
         let input = match event {
-            InboundEvent::Peer(event) => self.route(event).map(PeerInput::from),
+            InboundEvent::Peer(event) => self.route(validator, event).map(PeerInput::from),
             InboundEvent::FrameV3 {
                 from,
                 session,
                 frame,
                 since,
-            } => self.route_v3(from, session, *frame, since),
+            } => self.route_v3(validator, from, session, *frame, since),
         };
-        let fork = self.validator.take_fork().map(Box::new).map(Event::Contradicted);
-        let candidates = self.validator.take_evidence_candidates().into_iter();
+        let fork = validator.take_fork().map(Box::new).map(Event::Contradicted);
+        let candidates = validator.take_evidence_candidates().into_iter();
         let candidates = candidates.map(LoopEvent::Suspicion).map(PeerInput::Event);
         candidates.chain(fork.map(PeerInput::from)).chain(input)
     }
 
-    fn route(&mut self, event: PeerEvent) -> Option<Event> {
+    fn route(&mut self, validator: &mut MessageValidator, event: PeerEvent) -> Option<Event> {
         match event {
             PeerEvent::Up { slot, session } => Some(Event::PeerUp { peer: slot, session }),
             PeerEvent::Down { slot, session } => Some(Event::PeerDown { peer: slot, session }),
@@ -162,7 +177,7 @@ impl ValidationThread<'_> {
                 frame,
                 since,
             } => match with_latency_recorded(self.stages, since, || {
-                validate_frame(&mut self.validator, self.stored, from, session, *frame)
+                validate_frame(validator, self.stored, from, session, *frame)
             }) {
                 FrameRoute::On(event) => Some(event),
                 FrameRoute::ToAdmission(transactions) => {
@@ -179,9 +194,16 @@ impl ValidationThread<'_> {
         }
     }
 
-    fn route_v3(&mut self, from: Slot, session: SessionId, frame: PeerFrameV3, since: Instant) -> Option<PeerInput> {
+    fn route_v3(
+        &mut self,
+        validator: &mut MessageValidator,
+        from: Slot,
+        session: SessionId,
+        frame: PeerFrameV3,
+        since: Instant,
+    ) -> Option<PeerInput> {
         let started = Instant::now();
-        match self.validator.validate_v3_from(self.stored, from, frame) {
+        match validator.validate_v3_from(self.stored, from, frame) {
             Ok(frame) => frame.map(|frame| {
                 if let blocks @ [_, ..] = proposed_blocks(&frame) {
                     record_latency(self.stages, since, started, blocks);
@@ -211,10 +233,12 @@ pub fn run(
     ingress: &IngressSender,
     stages: &PipelineLatencies,
 ) {
-    let mut thread = ValidationThread {
+    let mut validator = FrameValidator {
         validator,
+        tip_updates: tip_updates.clone(),
+    };
+    let mut thread = ValidationThread {
         stored,
-        tip_updates,
         ingress,
         stages,
         misbehaviour_log: LogThrottle::default(),
@@ -224,7 +248,10 @@ pub fn run(
         PeerInput::FrameV3 { .. } => true,
     };
     while let Some(event) = peer_events.blocking_recv() {
-        if !thread.validate(InboundEvent::Peer(event)).all(send) {
+        if !thread
+            .validate(validator.current(), InboundEvent::Peer(event))
+            .all(send)
+        {
             return;
         }
     }

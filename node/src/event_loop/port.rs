@@ -66,7 +66,7 @@ impl LoopPort {
         (Self { shared, inputs }, queue)
     }
 
-    /// Returns `false` if the event loop is gone.
+    /// Runs an iteration with `input`, or queues it. Returns `false` if the event loop is gone.
     pub(crate) fn send(&self, input: QueuedInput) -> bool {
         let queued = self.shared.try_run(
             input,
@@ -88,7 +88,11 @@ impl LoopPort {
     /// [`Inbox::events`], so that it precedes the report of its thread's exit.
     pub(crate) fn send_event(&self, event: LoopEvent, events: &Sender<LoopEvent>) -> bool {
         match event {
-            LoopEvent::Broken(_) | LoopEvent::Replica(Event::PersistFailed { .. }) => events.send(event).is_ok(),
+            LoopEvent::Broken(_) | LoopEvent::Replica(Event::PersistFailed { .. }) => {
+                // This is never taken back, so no input overtakes the failure.
+                self.shared.queued.fetch_add(1, Ordering::AcqRel);
+                events.send(event).is_ok()
+            }
             event => self.send((PeerInput::Event(event), None)),
         }
     }

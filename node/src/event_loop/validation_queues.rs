@@ -3,26 +3,44 @@
 //! Invariants: the events of one peer keep their order. The peers share the validation thread's time equally. An event
 //! counts against its peer's quota until the event loop takes it, so no peer can fill either queue.
 
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use quipu_consensus::engine::EngineKind;
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::ack_bypass::AckBypass;
+use super::bypass::Bypass;
+use super::peer_inbound::FrameValidator;
 use super::port::LoopPort;
 use crate::inbox::PeerInput;
 use crate::network::{InboundEvent, InboundSender};
 use crate::queue::time_shared::TimeSharedQueue;
+use crate::telemetry::latency::PipelineLatencies;
 
 /// The validation thread's ends of its queues.
 pub(crate) struct ValidationQueues {
     inbound: mpsc::Receiver<(InboundEvent, OwnedSemaphorePermit)>,
     validated: LoopPort,
-    bypass: Option<AckBypass>,
+    bypass: Option<Arc<Bypass>>,
 }
 
 impl ValidationQueues {
+    /// Lets the bypass use the validator while this thread is idle.
+    pub(crate) fn share(
+        &self,
+        validator: FrameValidator,
+        stages: &Arc<PipelineLatencies>,
+    ) -> Arc<Mutex<FrameValidator>> {
+        let validator = Arc::new(Mutex::new(validator));
+        if let Some(bypass) = &self.bypass {
+            bypass
+                .validator
+                .get_or_init(|| (Arc::downgrade(&validator), Arc::clone(stages)));
+        }
+        validator
+    }
+
     /// Passes each event through `validate` to the event loop, until that or the network is gone.
     pub(crate) fn serve<I: IntoIterator<Item = PeerInput>>(self, mut validate: impl FnMut(InboundEvent) -> I) {
         let mut waiting = TimeSharedQueue::new();
@@ -35,7 +53,7 @@ impl ValidationQueues {
                 if !inputs.all(|input| self.validated.send((input, permit.take()))) {
                     return;
                 }
-                self.bypass.iter().for_each(AckBypass::finish_one);
+                self.bypass.iter().for_each(|bypass| bypass.finish_one());
                 for next in self.inbound.try_iter() {
                     waiting.push(next.0.peer(), next);
                 }
@@ -49,14 +67,14 @@ pub(crate) fn validation_queues(engine: EngineKind, validated: LoopPort) -> (Inb
     // The peers' quotas bound this channel.
     let (peer_events, inbound) = mpsc::channel();
     let has_unsigned_acks = matches!(engine, EngineKind::Raft | EngineKind::Paxos);
-    let bypass = has_unsigned_acks.then(AckBypass::default);
+    let bypass = has_unsigned_acks.then(Arc::<Bypass>::default);
     let queues = ValidationQueues {
         inbound,
         validated: validated.clone(),
         bypass: bypass.clone(),
     };
     let deliver = move |event, permit| match bypass.as_ref().and_then(|bypass| bypass.offer(&event)) {
-        Some(ack) => validated.send((ack.into(), Some(permit))),
+        Some(event) => validated.send((event.into(), Some(permit))),
         None => peer_events.send((event, permit)).is_ok(),
     };
     (InboundSender::with_quotas(deliver), queues)

@@ -59,6 +59,10 @@ impl EquivocationDetector {
         std::mem::take(&mut self.candidates)
     }
 
+    pub(crate) const fn has_candidates(&self) -> bool {
+        !self.candidates.is_empty()
+    }
+
     /// Records the header of a valid block.
     pub fn record_header(&mut self, header: &Header, signature: Option<Signature>) {
         let Some(signature) = signature else { return };

@@ -26,7 +26,7 @@ use crate::backup::BackupService;
 use crate::clock::MonotonicClock;
 use crate::config::{NEXT_KEY_FILE, SCRUB_DIR};
 use crate::event_loop::misbehaviour::LogThrottle;
-use crate::event_loop::peer_inbound::ValidationThread;
+use crate::event_loop::peer_inbound::{FrameValidator, ValidationThread};
 use crate::event_loop::port::LoopPort;
 use crate::event_loop::validation_queues::{ValidationQueues, validation_queues};
 use crate::event_loop::{EventLoop, Handles};
@@ -363,15 +363,14 @@ impl SharedHandles {
     ) {
         let (stored, tip_updates, stages) = (self.corruption.clone(), tip_updates.clone(), Arc::clone(&self.stages));
         spawn_essential("inspect", events, move || {
+            let validator = queues.share(FrameValidator { validator, tip_updates }, &stages);
             let mut thread = ValidationThread {
-                validator,
                 stored: &stored,
-                tip_updates: &tip_updates,
                 ingress: &ingress,
                 stages: &stages,
                 misbehaviour_log: LogThrottle::default(),
             };
-            queues.serve(|event| thread.validate(event));
+            queues.serve(|event| thread.validate(validator.lock().current(), event));
         });
     }
 
