@@ -188,6 +188,10 @@ impl<'a> Release<'a> {
         // npm packs a copy, because the checkout may still hold the compiled files of deleted sources.
         self.copy_from_checkout(&[TYPESCRIPT], self.scratch)?;
         setup::javascript::install_package(&self.scratch.join(TYPESCRIPT), self.environment);
+        // The package is compiled, and npm would warn its users of a `prepare` script.
+        for line in ["npm run --silent prepare", "npm pkg delete scripts"] {
+            command::run(&mut self.tool(line, &self.scratch.join(TYPESCRIPT)))?;
+        }
         let helm = format!("helm package . --app-version {VERSION} --destination");
         for (base, source, line, name) in [
             (

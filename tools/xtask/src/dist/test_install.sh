@@ -49,6 +49,7 @@ python3 -m venv --without-pip venv
 python3 -m pip --python venv/bin/python install --quiet "$wheel"
 echo '{}' >package.json
 npm install --prefer-offline --loglevel=error --no-audit --no-fund "$npm"
+node -e 'assert.equal(require("quipu-client/package.json").scripts, undefined)'
 
 files/tarball/bin/quipu network up --nodes 1 --dir net --detach >started
 api=$(grep -om1 'http://[0-9.:]*' started)
