@@ -39,6 +39,7 @@ fn administrators_collect_changes_and_learn_what_became_of_them() {
                       --namespace log=nobody";
     let mut network = Network::found_with(&["acme", "bank"], &[namespaces]);
     network.ok("key generate ann.key");
+    write(&network, "upgrade-alone", "network upgrade");
     changes_that_do_not_combine_leave_the_file_alone(&network);
     one_file_adds_a_member_and_its_grant(&network);
     a_write_before_the_send_stops_a_policy(&network);
@@ -47,6 +48,9 @@ fn administrators_collect_changes_and_learn_what_became_of_them() {
 
     write(&network, "late", "member revoke ann");
     network.stop("bank");
+    let unsent = network.run("request send upgrade-alone --timeout 100ms");
+    let failure: Value = serde_json::from_str(&unsent.err).unwrap();
+    assert_mentions(&failure["warnings"], "warnings may be missing");
     let signed = network.ok("request sign late --administrator bank.key --timeout 200ms");
     assert_eq!(
         (&signed["status"], &signed["approvals"]),

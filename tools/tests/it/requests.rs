@@ -53,6 +53,7 @@ fn members_come_change_their_keys_and_go_as_enough_administrators_sign(network: 
     // Sent again, it counts once; after another change it is void.
     let again = network.ok("request send add");
     assert_eq!(again["height"], held["height"]);
+    assert!(again["already"] == true && held["already"].is_null());
 
     let first = network.key_of("guest").unwrap();
     network.change("member rotate guest next.key");

@@ -52,7 +52,7 @@ pub(crate) use self::names::{ReuseArgs, check_names};
 use self::outcome::await_stable_membership;
 pub(crate) use self::private::PrivateImpact;
 pub(crate) use self::report::Report;
-pub(crate) use self::review::{LOOKUP_TIMEOUT, Review, session_for};
+pub(crate) use self::review::{LOOKUP_TIMEOUT, Review, read_consequences, session_for};
 pub(crate) use self::shared::{EditContext, SharedChangeArgs};
 pub(crate) use self::status::RequestStatus;
 pub(crate) use self::summary::{DescribeRequest, RequestSummary, request_file_header};
@@ -260,10 +260,13 @@ impl ChangeArgs {
                         .hint("choose another name or delete the file; if its request is open, add to it with --append")
                 })?;
                 let json = json!({"file": file});
-                let text = format!(
+                let mut text = format!(
                     "written to {}; nothing was sent; it expires at {expiry}",
                     file.display()
                 );
+                if requests.peek().is_none() {
+                    text += "; --append adds further changes";
+                }
                 Report { summary, json, text }
             } else {
                 let height = submit(other.as_ref().unwrap_or(session), before, &bundle, output, timeout).await?;

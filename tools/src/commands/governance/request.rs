@@ -14,8 +14,9 @@ use serde_json::json;
 
 use crate::args::{GlobalArgs, ReaderArgs};
 use crate::commands::governance::reconfigure::{
-    APPROVALS_HINT, ApprovalArgs, Approvers, DescribeRequest, LOOKUP_TIMEOUT, PrivateImpact, Report, RequestStatus,
-    RequestSummary, ReuseArgs, Review, check_names, closing_warning, printable, refuse_system_namespace, session_for,
+    APPROVALS_HINT, ApprovalArgs, Approvers, DescribeRequest, LOOKUP_TIMEOUT, Report, RequestStatus, RequestSummary,
+    ReuseArgs, Review, check_names, closing_warning, printable, read_consequences, refuse_system_namespace,
+    session_for,
 };
 use crate::commands::governance::{agreement, reconfigure};
 use crate::error::CliError;
@@ -199,7 +200,7 @@ impl Send {
         }
         let request = RequestFile::read_bundle(&self.file)?;
         let before = FetchedMembership::from_block(request.before().clone())?;
-        let mut bundle = request.signed;
+        let mut bundle = request.signed.clone();
         let session = Session::open_reader(global, &self.identity)?;
         let timeout = global.timeout.unwrap_or(SUBMIT_TIMEOUT);
         let report = session.run(async {
@@ -218,12 +219,12 @@ impl Send {
                 bundle.reused_names.extend(unlisted);
             }
             // A namespace may have become private since the file was written.
-            let private = PrivateImpact::read(&session.client, &bundle, &before.membership, LOOKUP_TIMEOUT).await;
-            let private = private.unwrap_or_default().with_file(&self.file);
-            output.warn_all(private.warnings(&bundle, &before.membership));
-            let summary = RequestSummary::read(&session, &bundle, &before, LOOKUP_TIMEOUT).await;
-            let mut summary =
-                summary.unwrap_or_else(|_| RequestSummary::of(&bundle, &before.membership, before.rule()));
+            let lookup_timeout = timeout.min(LOOKUP_TIMEOUT);
+            let ((mut summary, private), status) = tokio::join!(
+                read_consequences(&session, &bundle, &before, lookup_timeout),
+                RequestStatus::read(&session, &request, lookup_timeout)
+            );
+            output.warn_all(private.with_file(&self.file).warnings(&bundle, &before.membership));
             summary.add_warnings(closing_warning(&bundle, &before.membership));
             let one_shard = |text| format!("a request changes only one shard; {text}");
             // The change may revoke the session's key, so the shards are read first.
@@ -247,7 +248,11 @@ impl Send {
             {
                 summary.add_warnings(agreement::rule_warnings(&shards, name).into_iter().map(one_shard));
             }
-            Ok(Report::completed(&bundle, summary, height))
+            let report = Report::completed(&bundle, summary, height);
+            Ok(match status {
+                Ok(RequestStatus::Applied(_)) => report.repeated(),
+                _ => report,
+            })
         })?;
         report.print(output)
     }

@@ -40,6 +40,13 @@ impl Report {
         Self { summary, json, text }
     }
 
+    /// Says that the requests were in effect before the command began.
+    pub(crate) fn repeated(mut self) -> Self {
+        self.text += "; this command changed nothing";
+        self.json = with_fields(self.json, [("already", true.into())]);
+        self
+    }
+
     /// A ledger that needed no request.
     pub(super) fn already(text: String) -> Self {
         let json = with_fields(to_json(SentView::default()), [("already", true.into())]);

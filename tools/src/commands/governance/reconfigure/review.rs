@@ -7,7 +7,7 @@ use quipu_client::change_request::{RequestBundle, RequestFile};
 use quipu_crypto::id::NetworkId;
 use quipu_crypto::key_file::redact;
 
-use super::{PrivateImpact, RequestStatus, RequestSummary, check_names, closing_warning};
+use super::{PrivateImpact, RequestStatus, RequestSummary, check_names, closing_warning, printable};
 use crate::error::CliError;
 use crate::output::Output;
 use crate::rpc::membership::FetchedMembership;
@@ -64,17 +64,42 @@ impl Review {
         let before = FetchedMembership::from_block(request.before().clone())?;
         let session = session_for(session, before.block.header().network, timeout).await?;
         let status = RequestStatus::read(&session, request, timeout).await?;
-        let (client, bundle) = (&session.client, &mut request.signed);
+        let (bundle, mut names_warning) = (&mut request.signed, None);
         if let Some(change) = &bundle.change {
-            let reused = check_names(client, &before, &change.request.membership, timeout).await;
+            let reused = check_names(&session.client, &before, &change.request.membership, timeout).await;
+            names_warning = reused.as_ref().err().map(incomplete_warning);
             bundle.reused_names.extend(reused.unwrap_or_default());
             bundle.reused_names.sort_unstable();
             bundle.reused_names.dedup();
         }
+        let (mut summary, private) = read_consequences(&session, bundle, &before, timeout).await;
+        summary.add_warnings(names_warning);
         Ok(Self {
             status,
-            summary: RequestSummary::read(&session, bundle, &before, timeout).await?,
-            private: PrivateImpact::read(client, bundle, &before.membership, timeout).await?,
+            summary,
+            private,
         })
     }
+}
+
+/// What `bundle` would do to the chain. If a read fails, the summary has what the request alone shows, and says so.
+pub(crate) async fn read_consequences(
+    session: &Session,
+    bundle: &RequestBundle,
+    before: &FetchedMembership,
+    timeout: Duration,
+) -> (RequestSummary, PrivateImpact) {
+    let summary = RequestSummary::read(session, bundle, before, timeout).await;
+    let private = PrivateImpact::read(&session.client, bundle, &before.membership, timeout).await;
+    let warning = summary.as_ref().and(private.as_ref()).err().map(incomplete_warning);
+    let mut summary = summary.unwrap_or_else(|_| RequestSummary::of(bundle, &before.membership, before.rule()));
+    summary.add_warnings(warning);
+    (summary, private.unwrap_or_default())
+}
+
+fn incomplete_warning(error: &CliError) -> String {
+    let cause = redact::error(&error.message);
+    printable(&format!(
+        "warnings may be missing, because a read of the chain failed: {cause}"
+    ))
 }
