@@ -87,3 +87,26 @@ pub(crate) async fn complete(ledgers: &Ledgers, short: &ShortId, output: Output)
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn an_ellipsis_may_be_followed_only_by_hex_digits(
+            start in "[0-9a-f]{4,64}",
+            ellipsis in "…|[.]{3}",
+            end in "[0-9a-fA-F]{0,8}",
+            stray in r"[^0-9a-fA-F\s]\PC*",
+        ) {
+            let text = format!("{start}{ellipsis}{end}");
+            let short: ShortId = text.parse().unwrap();
+            prop_assert_eq!(short.whole().is_some(), start.len() == 64 && end.is_empty());
+            prop_assert_eq!((short.prefix.to_string(), short.suffix), (start, end.to_lowercase()));
+            prop_assert!((text + &stray).parse::<ShortId>().is_err());
+        }
+    }
+}
