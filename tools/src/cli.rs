@@ -346,6 +346,20 @@ impl Command {
     }
 }
 
+/// The help with the commands in groups, if `args` ask for help. Rendering the groups takes time, which a command that
+/// runs need not spend.
+fn grouped_help(args: &[OsString], kind: ErrorKind) -> Option<clap::Error> {
+    let command = match kind {
+        // Clap counts an option from the environment as an argument, and would list all commands in one line.
+        ErrorKind::MissingSubcommand if args.len() == 1 && !wants_json(args) => {
+            Cli::command().mut_args(|option| option.env(None))
+        }
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => Cli::command(),
+        _ => return None,
+    };
+    groups::with_grouped_help(command).try_get_matches_from(args).err()
+}
+
 /// Parses the command line of this process.
 ///
 /// # Errors
@@ -368,22 +382,7 @@ pub(crate) fn parse() -> Result<(Cli, Output), ExitCode> {
             sharded::resolve(&mut cli.global, &matches, output).map_err(|error| output.report_error(&error))?;
             return Ok((cli, output));
         }
-        // Clap counts an option from the environment as an argument, and would list all commands in one line.
-        Err(error) if error.kind() == ErrorKind::MissingSubcommand && args.len() == 1 && !wants_json(&args) => {
-            let grouped = groups::with_grouped_help(Cli::command().mut_args(|option| option.env(None)));
-            grouped.try_get_matches_from(&args).err().unwrap_or(error)
-        }
-        // Rendering the groups takes time, which a command that runs need not spend.
-        Err(error)
-            if matches!(
-                error.kind(),
-                ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
-            ) =>
-        {
-            let grouped = groups::with_grouped_help(Cli::command());
-            grouped.try_get_matches_from(&args).err().unwrap_or(error)
-        }
-        Err(error) => error,
+        Err(error) => grouped_help(&args, error.kind()).unwrap_or(error),
     };
     let output = Output::new(if wants_json(&args) {
         OutputFormat::Json

@@ -2,32 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::{ReadError, ReadOptions, Reader};
+use quipu_client::{ReadError, Reader};
 use quipu_genesis::changes::{self, Change, ChangeKind, MissingBlock};
 use quipu_ledger::block::Block;
 use quipu_ledger::codec;
-use quipu_ledger::governance::{REQUEST_PREFIX, system_namespace};
+use quipu_ledger::governance::REQUEST_PREFIX;
 use quipu_ledger::limits::MAX_HEADER_BYTES;
 use quipu_ledger::recorded::RecordedBlock;
 use quipu_ledger::transaction::SignedTransaction;
 
-use super::membership::previous_height;
+use super::membership::{previous_height, system_records};
 use crate::error::CliError;
 use crate::session::Session;
 
 /// Every change since the genesis, oldest first. A completed membership change is listed once. This reads only what
 /// pruning keeps: membership blocks, headers, and the records of upgrades and requests.
 pub(crate) async fn read_history(session: &Session) -> Result<Vec<Change>, CliError> {
-    let (reader, system, options) = (session.reader(), system_namespace(), ReadOptions::default());
-    let mut records = Vec::new();
+    let (reader, mut records) = (session.reader(), Vec::new());
     for prefix in ["level/", REQUEST_PREFIX] {
-        records.extend(
-            session
-                .client
-                .scan(&system, prefix.as_bytes(), &options, reader.timeout())
-                .await?
-                .items,
-        );
+        records.extend(system_records(&session.client, prefix, reader.timeout()).await?);
     }
     records.sort_by_key(|record| record.version);
 
