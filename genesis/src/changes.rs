@@ -86,7 +86,7 @@ impl ChangeKind {
             Self::Final => "membership change takes effect",
             Self::Recovery => "forced recovery",
             Self::Upgrade => "protocol upgrade",
-            Self::Request => "governance request",
+            Self::Request => "decision of the administrators",
         }
     }
 }

@@ -13,6 +13,7 @@ pub(crate) mod json;
 pub(crate) mod progress;
 pub(crate) mod rules;
 pub(crate) mod table;
+pub(crate) mod text;
 pub(crate) mod tolerance;
 mod warnings;
 

@@ -4,11 +4,6 @@ use quipu_ledger::rule_list::{NamedRule, RuleList, WriteKind};
 
 use super::describe::quoted;
 
-/// Such as `1 rule` or `2 rules`.
-pub(crate) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 /// A warning for each rule on updates whose keys can be deleted unchecked.
 pub(crate) fn bypass_warnings(list: &RuleList) -> Vec<String> {
     let on = |kind| list.0.iter().filter(move |rule| rule.is_on(kind));

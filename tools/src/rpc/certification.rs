@@ -239,7 +239,7 @@ pub(crate) fn text_lines(certified: &VerifiedCertification) -> String {
         block, in_force, time, ..
     } = certified;
     let text = format!(
-        "\nexecuted      by {}\ncertified     {} {}, {}\nvoters        {} {}",
+        "\nexecuted      by {} at the latest\ncertified     {} {}, {}\nvoters        {} {} (the block that lists them)",
         time_text(certified.executed_by),
         block.height,
         block.hash,

@@ -76,7 +76,7 @@ fn the_page_claims_only_what_each_source_and_level_shows() {
         "gives namespace cash the policy assets",
         "removes node node-1",
         "abandons the quorum: node-0",
-        "Forced recoveries of 'levels': 1",
+        "Forced recoveries of &#39;levels&#39;: 1",
         "Approved by org-0, org-1.",
         "<td>alice of org-0</td>\n<td>deeds</td>",
     ];
@@ -104,6 +104,25 @@ fn the_page_claims_only_what_each_source_and_level_shows() {
         assert_eq!(is_checked(&page, "signed by its sender"), level == "bodies");
         assert!(is_checked(&page, "chain has the same chain") && !is_checked(&page, "the outcomes follow"));
     }
+}
+
+#[test]
+fn each_refusal_by_a_rule_names_that_rule() {
+    let mut ledger = ledger(0);
+    let rules = [rule("not-a", "key != 'a'"), rule("not-b", "key != 'b'")];
+    ledger.approve(set_rules("default", rules)).unwrap();
+    let writes = [("deeds", "a"), ("default", "b"), ("default", "c"), ("default", "a")];
+    ledger
+        .chain
+        .send(writes.map(|(namespace, key)| (ALICE, put(namespace, key, "1"))));
+    let page = report(
+        &exported(&ledger.chain),
+        "chain",
+        0,
+        &["<td>deeds</td>\n<td>no_owner</td>"],
+    );
+    let place = |name| page.find(&format!("<td>rule_failed, rule {name}</td>")).unwrap();
+    assert!(place("not-a") < place("not-b"));
 }
 
 #[test]

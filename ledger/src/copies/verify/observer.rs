@@ -1,6 +1,7 @@
 //! Passing the blocks of a verification to its caller, so that a summary describes exactly the data that was verified.
 
 use crate::applications::policy::Detail;
+use crate::applications::rule_list::DetailText;
 use crate::chain::block::Block;
 use crate::chain::result::Outcome;
 
@@ -18,4 +19,6 @@ pub struct ObservedBlock<'a> {
     pub outcomes: &'a [Outcome],
     /// The position and the precise cause of each refusal by a policy or a rule. Empty unless this run executed the block.
     pub details: &'a [(u32, Detail)],
+    /// Like `details`, with the name of each rule that refused a transaction or an intent.
+    pub rules: &'a [(u32, DetailText)],
 }

@@ -18,6 +18,7 @@ use super::shards::ShardRecords;
 use super::{digest, partial};
 use crate::applications::intent::IntentRecords;
 use crate::applications::policy::Detail;
+use crate::applications::rule_list::DetailText;
 use crate::chain::block::{Block, ExecutionCommitment, Header};
 use crate::chain::certificate::Certificate;
 use crate::chain::system::system_key;
@@ -36,6 +37,8 @@ pub(super) struct Replay {
     unconfirmed: UnconfirmedResults,
     /// The causes of refusals in the blocks of the last [`Self::execute`]. A scratch store does not keep them.
     pub(super) batch_details: BTreeMap<Height, Vec<(u32, Detail)>>,
+    /// The rules that refused in the same blocks.
+    pub(super) batch_rules: BTreeMap<Height, Vec<(u32, DetailText)>>,
     /// Whether bodies are stored. A node needs them, but a verifier reads them from its source.
     keeps_bodies: bool,
     /// The last block executed by an earlier run, which also checked the signatures up to it.
@@ -113,6 +116,7 @@ impl Replay {
             last_claimed: Height::ZERO,
             unconfirmed: UnconfirmedResults::default(),
             batch_details: BTreeMap::new(),
+            batch_rules: BTreeMap::new(),
             keeps_bodies: false,
             saved_progress: SavedProgress {
                 height: checked.height,
@@ -161,6 +165,7 @@ impl Replay {
             last_claimed: Height::ZERO,
             unconfirmed: UnconfirmedResults::default(),
             batch_details: BTreeMap::new(),
+            batch_rules: BTreeMap::new(),
             keeps_bodies: false,
             saved_progress: SavedProgress {
                 height: Height::ZERO,
@@ -215,6 +220,7 @@ impl Replay {
         appended.map_err(|error| store_error(&error))?;
         let mut findings = Vec::new();
         self.batch_details.clear();
+        self.batch_rules.clear();
         for block in blocks {
             let height = block.header().height;
             findings.extend(self.check_commitment(block.header()));
@@ -231,6 +237,7 @@ impl Replay {
                 let difference = stored.and_then(|stored| replayed.compare(&stored.outcomes));
                 findings.extend(difference.map(|text| FindingKind::ChangedRecord.at_height(height, text)));
                 self.batch_details.insert(height, replayed.details.clone());
+                self.batch_rules.insert(height, self.executor.rule_details.clone());
                 self.unconfirmed.push(replayed);
                 Ok(Some(done.executed))
             } else {

@@ -6,10 +6,11 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use super::plot::{Axis, Bar, Series, bar_chart, escape_html, format_micros, format_short, line_chart};
+use super::plot::{Axis, Bar, Series, bar_chart, format_micros, format_short, line_chart};
 use super::report::{array, describe_workload, field, is_several};
 use super::resources::leader;
 use crate::output::format::with_fields;
+use crate::output::text::escape_html;
 
 const STYLE: &str = include_str!("page.css");
 

@@ -5,6 +5,8 @@
 
 use std::fmt::Write;
 
+use crate::output::text::escape_html;
+
 const WIDTH: f64 = 640.0;
 const HEIGHT: f64 = 240.0;
 /// The margins, which hold the axis labels and the legend.
@@ -14,22 +16,6 @@ const TOP: f64 = 26.0;
 const RIGHT: f64 = 12.0;
 /// The number of line colours in the style sheet.
 const COLOURS: usize = 4;
-
-/// Escapes text for HTML.
-pub(super) fn escape_html(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for character in text.chars() {
-        match character {
-            '&' => out.push_str("&amp;"),
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '"' => out.push_str("&quot;"),
-            '\'' => out.push_str("&#39;"),
-            other => out.push(other),
-        }
-    }
-    out
-}
 
 /// One line of a chart.
 pub(super) struct Series<'a> {

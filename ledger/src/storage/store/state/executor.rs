@@ -21,6 +21,7 @@ use super::read_pool::ReadPool;
 use super::write_only::{RESUME_STATE_KEY, WriteOnlyPolicy};
 use super::{tx_index, warm_up};
 use crate::applications::policy::Detail;
+use crate::applications::rule_list::DetailText;
 use crate::chain::block::{Block, BlockKind, ExecutionCommitment};
 use crate::chain::membership::Membership;
 use crate::chain::operation::Version;
@@ -57,6 +58,8 @@ pub struct Executor {
     governance: Governance,
     /// The details of the last block that this executor has executed.
     details: Vec<(u32, Detail)>,
+    /// The rules that refused in the same block.
+    pub(crate) rule_details: Vec<(u32, DetailText)>,
     /// Details and computed history are written from this height on. A verifier's store has that of the copy.
     computed_from: Height,
 }
@@ -158,6 +161,7 @@ impl Executor {
             governance,
             rule_cache,
             details: Vec::new(),
+            rule_details: Vec::new(),
             computed_from,
             store: store.clone(),
             derived,
@@ -190,6 +194,7 @@ impl Executor {
             governance: Governance::genesis(&membership),
             rule_cache: RuleCache::default(),
             details: Vec::new(),
+            rule_details: Vec::new(),
             computed_from: store.view()?.computed_from()?,
             store: store.clone(),
             derived,
@@ -292,6 +297,7 @@ impl Executor {
         self.last = id;
         self.time = block.header().time;
         self.details = governed.details;
+        self.rule_details = governed.rule_details;
         if let Some(governance) = governed.governance {
             self.governance = governance;
         }

@@ -13,7 +13,7 @@ use crate::error::{CliError, ExitKind};
 use crate::output::Output;
 use crate::output::format::to_json;
 use crate::output::progress::Progress;
-use crate::output::rules::counted;
+use crate::output::text::counted;
 use crate::session::{READ_TIMEOUT, Session};
 
 /// The time between lines of progress, if standard error is not a terminal.

@@ -15,7 +15,7 @@ use crate::error::CliError;
 use crate::input;
 use crate::output::Output;
 use crate::output::format::{to_json, with_fields};
-use crate::output::rules::counted;
+use crate::output::text::counted;
 use crate::session::{SUBMIT_TIMEOUT, Session};
 
 #[derive(Args, Debug)]

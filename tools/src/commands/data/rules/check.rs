@@ -30,7 +30,7 @@ use crate::output::Output;
 use crate::output::describe::quoted;
 use crate::output::format::{read_namespace, to_json};
 use crate::output::progress::Progress;
-use crate::output::rules::counted;
+use crate::output::text::counted;
 use crate::rpc::levels::read_governance;
 use crate::rpc::membership::FetchedMembership;
 use crate::rpc::shards::{find_shards, run_with_ledgers};

@@ -15,7 +15,8 @@ use crate::commands::governance::reconfigure::printable;
 use crate::error::CliError;
 use crate::output::Output;
 use crate::output::format::{read_namespace, to_json};
-use crate::output::rules::{bypass_warnings, counted};
+use crate::output::rules::bypass_warnings;
+use crate::output::text::counted;
 
 #[derive(Args, Debug)]
 pub(crate) struct Test {

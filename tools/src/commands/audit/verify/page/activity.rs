@@ -49,7 +49,8 @@ struct Refusal {
     time: TimeMs,
     sender: String,
     namespaces: BTreeSet<Namespace>,
-    code: &'static str,
+    /// The code of the cause, and the name of the rule if one refused.
+    cause: String,
 }
 
 impl Activity {
@@ -106,7 +107,7 @@ impl Activity {
 
     fn add_transactions(&mut self, observed: ObservedBlock<'_>) {
         let (header, mut outcomes) = (observed.block.header(), observed.outcomes.iter());
-        let mut details = observed.details.iter().peekable();
+        let (mut details, mut rules) = (observed.details.iter().peekable(), observed.rules.iter().peekable());
         for (position, transaction) in (0..).zip(observed.block.transactions()) {
             let key = transaction.body().sender;
             let member = self.membership.member(&key);
@@ -114,6 +115,9 @@ impl Activity {
                 *self.sent.entry(member.organisation.clone()).or_default() += 1;
             }
             let detail = details.next_if(|(at, _)| *at == position).map(|(_, detail)| *detail);
+            let rule = rules
+                .next_if(|(at, _)| *at == position)
+                .and_then(|(_, text)| text.rule.as_ref());
             match outcomes.next() {
                 None => {}
                 Some(Outcome::Applied) => self.applied += 1,
@@ -135,7 +139,7 @@ impl Activity {
                             .map(Operation::namespace)
                             .cloned()
                             .collect(),
-                        code,
+                        cause: rule.map_or_else(|| code.to_owned(), |name| format!("{code}, rule {name}")),
                     });
                 }
             }
@@ -237,7 +241,7 @@ impl Activity {
                 format!("{}, block {}", html::time(refusal.time), refusal.height),
                 refusal.sender.clone(),
                 Vec::from_iter(refusal.namespaces.iter().map(Namespace::as_str)).join(", "),
-                refusal.code.to_owned(),
+                refusal.cause.clone(),
                 refusal.id.to_string(),
             ]
         });
@@ -247,12 +251,16 @@ impl Activity {
         );
         page.element(
             "p",
-            "Given a transaction, the explorer and quipu tx show name the rule that refused it, if one did.",
+            "The changes below include each rule's message. The explorer and quipu tx show explain a transaction.",
         );
     }
 
     pub(super) fn write_changes(&self, page: &mut Html, report: &VerifyReport) {
         page.element("h3", "Changes of governance");
+        page.element(
+            "p",
+            "The membership lists the organisations, their nodes and members, and who may write to each namespace.",
+        );
         if !is_replayed(report) {
             let text = "Changes of membership are complete. Upgrades, policies, rules and links are missing if their \
                         transactions or outcomes were not read.";

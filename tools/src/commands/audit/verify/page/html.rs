@@ -3,6 +3,8 @@
 use quipu_crypto::id::TimeMs;
 use quipu_genesis::text::{printable, write_time};
 
+use crate::output::text::escape_html;
+
 /// The start of every report, by which a later run recognises one.
 pub(super) const PREAMBLE: &str = "<!doctype html>\n<!-- quipu verify --report -->\n";
 const HEAD: &str = r#"<html lang="en">
@@ -96,9 +98,5 @@ pub(super) fn time(time: TimeMs) -> String {
 fn escape(text: &str) -> String {
     let start: String = text.chars().take(MAX_TEXT_CHARS).collect();
     let more = if start.len() < text.len() { " [shortened]" } else { "" };
-    printable(&start)
-        .replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        + more
+    escape_html(&printable(&start)) + more
 }
