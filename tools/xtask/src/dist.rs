@@ -188,7 +188,7 @@ impl<'a> Release<'a> {
         // npm packs a copy, because the checkout may still hold the compiled files of deleted sources.
         self.copy_from_checkout(&[TYPESCRIPT], self.scratch)?;
         setup::javascript::install_package(&self.scratch.join(TYPESCRIPT), self.environment);
-        // The package is compiled, and npm would warn its users of a `prepare` script.
+        // npm would warn users of the `prepare` script. It runs here first, because `install_package` ignores a failure.
         for line in ["npm run --silent prepare", "npm pkg delete scripts"] {
             command::run(&mut self.tool(line, &self.scratch.join(TYPESCRIPT)))?;
         }

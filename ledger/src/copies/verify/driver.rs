@@ -400,12 +400,11 @@ impl<'a> Audit<'a> {
                 Some(replay) => (replay.results(height)?, replay.batch_details.get(&height)),
                 None => (partial.and_then(|copy| partial::checked_results(copy, height)), None),
             };
-            let rules = self.replay.as_ref().and_then(|replay| replay.batch_rules.get(&height));
             observer(ObservedBlock {
                 block,
                 outcomes: &results.map(|results| results.outcomes).unwrap_or_default(),
-                details: details.map(Vec::as_slice).unwrap_or_default(),
-                rules: rules.map(Vec::as_slice).unwrap_or_default(),
+                details: details.map_or(&[], |it| &it.details),
+                rules: details.map_or(&[], |it| &it.rules),
             });
         }
         Ok(())

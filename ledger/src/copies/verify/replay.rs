@@ -36,13 +36,17 @@ pub(super) struct Replay {
     last_claimed: Height,
     unconfirmed: UnconfirmedResults,
     /// The causes of refusals in the blocks of the last [`Self::execute`]. A scratch store does not keep them.
-    pub(super) batch_details: BTreeMap<Height, Vec<(u32, Detail)>>,
-    /// The rules that refused in the same blocks.
-    pub(super) batch_rules: BTreeMap<Height, Vec<(u32, DetailText)>>,
+    pub(super) batch_details: BTreeMap<Height, BlockDetails>,
     /// Whether bodies are stored. A node needs them, but a verifier reads them from its source.
     keeps_bodies: bool,
     /// The last block executed by an earlier run, which also checked the signatures up to it.
     pub(super) saved_progress: SavedProgress,
+}
+
+/// The causes of one block's refusals, as in [`super::ObservedBlock`].
+pub(super) struct BlockDetails {
+    pub(super) details: Vec<(u32, Detail)>,
+    pub(super) rules: Vec<(u32, DetailText)>,
 }
 
 impl Replay {
@@ -116,7 +120,6 @@ impl Replay {
             last_claimed: Height::ZERO,
             unconfirmed: UnconfirmedResults::default(),
             batch_details: BTreeMap::new(),
-            batch_rules: BTreeMap::new(),
             keeps_bodies: false,
             saved_progress: SavedProgress {
                 height: checked.height,
@@ -165,7 +168,6 @@ impl Replay {
             last_claimed: Height::ZERO,
             unconfirmed: UnconfirmedResults::default(),
             batch_details: BTreeMap::new(),
-            batch_rules: BTreeMap::new(),
             keeps_bodies: false,
             saved_progress: SavedProgress {
                 height: Height::ZERO,
@@ -220,7 +222,6 @@ impl Replay {
         appended.map_err(|error| store_error(&error))?;
         let mut findings = Vec::new();
         self.batch_details.clear();
-        self.batch_rules.clear();
         for block in blocks {
             let height = block.header().height;
             findings.extend(self.check_commitment(block.header()));
@@ -236,8 +237,8 @@ impl Replay {
                 let stored = copy.and_then(|copy| partial::stored_results(copy, height));
                 let difference = stored.and_then(|stored| replayed.compare(&stored.outcomes));
                 findings.extend(difference.map(|text| FindingKind::ChangedRecord.at_height(height, text)));
-                self.batch_details.insert(height, replayed.details.clone());
-                self.batch_rules.insert(height, self.executor.rule_details.clone());
+                let (details, rules) = (replayed.details.clone(), self.executor.rule_details.clone());
+                self.batch_details.insert(height, BlockDetails { details, rules });
                 self.unconfirmed.push(replayed);
                 Ok(Some(done.executed))
             } else {

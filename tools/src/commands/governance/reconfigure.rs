@@ -50,7 +50,7 @@ pub(crate) use self::goal::{Goal, has_keys, require_policy_name};
 pub(crate) use self::inherit::Inheritance;
 pub(crate) use self::names::{ReuseArgs, check_names};
 use self::outcome::await_stable_membership;
-pub(crate) use self::private::PrivateImpact;
+use self::private::PrivateImpact;
 pub(crate) use self::report::Report;
 pub(crate) use self::review::{LOOKUP_TIMEOUT, Review, read_consequences, session_for};
 pub(crate) use self::shared::{EditContext, SharedChangeArgs};

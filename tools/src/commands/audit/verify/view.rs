@@ -60,8 +60,17 @@ pub(crate) fn report_json(audit: &ChainAudit) -> Value {
     })
 }
 
+#[derive(Serialize)]
+struct FindingView<'a> {
+    kind: &'a str,
+    detail: &'a str,
+}
+
 pub(crate) fn finding_json(finding: &AuditFinding) -> Value {
-    let json = Value::from_iter([("kind", to_json(finding.kind)), ("detail", to_json(&finding.detail))]);
+    let json = to_json(FindingView {
+        kind: finding.kind,
+        detail: &finding.detail,
+    });
     match &finding.place {
         verify::FindingLocation::Height(height) => with_fields(json, [("height", to_json(height.to_string()))]),
         verify::FindingLocation::Key(key) => with_fields(json, [("key", to_json(key))]),
